@@ -188,7 +188,7 @@ class Cleanup:
 
     def retry_removals(self) -> None:
         """Have the metadata applied again if a directory could not be removed, which retries it."""
-        if self._logs.leftovers.paths or self._replicas.roles.has_undeleted:
+        if self._logs.leftovers.paths or self._replicas.roles.undeleted_ids:
             self._link.wake()
 
     def check_set_aside(self) -> None:

@@ -184,8 +184,11 @@ class DataPlane(Protocol):
     """The replicas of this broker."""
 
     @property
-    def has_undeleted(self) -> bool:
-        """Whether a protected or busy directory has survived the last `apply_image`."""
+    def undeleted_ids(self) -> frozenset[str | None]:
+        """The topics whose protected or busy directories have survived the last `apply_image`.
+
+        None stands for a directory whose topic is unknown.
+        """
         ...
 
     async def apply_image(self, image: MetadataImage) -> bool:

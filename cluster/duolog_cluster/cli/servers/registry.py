@@ -60,8 +60,8 @@ def _parser() -> argparse.ArgumentParser:
 def server_of(options: RegistryOptions, *, is_anonymous: bool = False) -> Server:
     """Return the server. An anonymous one uses its own login for all requests. Raises Error."""
     require("registry")
-    from duolog_registry.state import LEVELS
     from duolog_registry.server import serving
+    from duolog_registry.state import LEVELS
 
     if options.compatibility not in LEVELS:
         raise UsageError(

@@ -100,6 +100,7 @@ class UnassignedLogs:
         """False if a log could not be deleted or renamed for lack of disk space or descriptors."""
         self.stuck: set[TopicPartition] = set()
         """The partitions whose old directories could be neither deleted nor renamed."""
+        self._topic_ids: dict[TopicPartition, str | None] = {}
         self._waiting: set[TopicPartition] = set()
         self._is_scan_unfinished = False
 
@@ -233,6 +234,7 @@ class UnassignedLogs:
         to_delete: dict[Reason, dict[TopicPartition, Log | None]] = {}
         to_keep: list[tuple[TopicPartition, Log | None, Cause]] = []
         for key, (facts, log) in closed.items():
+            self._topic_ids[key] = facts.topic_id
             fate = fate_of(
                 facts,
                 state_of(self._image, key, facts.topic_id),
@@ -278,6 +280,12 @@ class UnassignedLogs:
             for copy in self._logs.set_aside.copies.values()
             if DeletionOrder(copy.topic_id or "") in self._orders.get(copy.topic_id, ())
         ]
+
+    def undeleted_ids(self) -> frozenset[str | None]:
+        """Return the topics of the directories that have survived; None for an unreadable one."""
+        copies = self._logs.set_aside.copies
+        of_copies = [copies[name].topic_id for name in self.ordered_copies()]
+        return frozenset([*map(self._topic_ids.get, self.stuck), *of_copies])
 
     def delete_copies(self, names: Iterable[str]) -> None:
         """Delete the named directories, in which records of now deleted topics were saved."""

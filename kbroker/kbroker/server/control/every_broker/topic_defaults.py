@@ -25,9 +25,9 @@ class DynamicTopicDefaults:
         """By name: the received topic, and the topic with defaults that was passed on."""
 
     @property
-    def has_undeleted(self) -> bool:
+    def undeleted_ids(self) -> frozenset[str | None]:
         """See DataPlane."""
-        return self._replicas.has_undeleted
+        return self._replicas.undeleted_ids
 
     async def apply_image(self, image: MetadataImage) -> bool:
         """See DataPlane."""

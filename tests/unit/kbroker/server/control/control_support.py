@@ -33,7 +33,7 @@ class Notes:
         self.image: MetadataImage | None = None
         self.fenced: str | None = "not registered"
         self.epochs: list[int] = []
-        self.has_undeleted = False
+        self.undeleted_ids = frozenset()
         self.incomplete = 0
         """So many images cannot be taken whole."""
 

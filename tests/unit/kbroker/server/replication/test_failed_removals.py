@@ -84,7 +84,7 @@ async def test_a_failed_clean_up_is_a_warning_and_is_retried(
     for _ in range(2):
         assert await host.replicas.roles.apply_image(RECREATED)
     assert warnings(host) == 1
-    assert not host.replicas.roles.has_undeleted
+    assert not host.replicas.roles.undeleted_ids
     host.produce(b"new")
 
     restart(host)
@@ -122,7 +122,7 @@ async def test_a_folder_that_cannot_be_renamed_holds_up_only_its_partition(
     for _ in range(2):
         assert await roles.apply_image(RECREATED._replace(orders=orders))
         assert list(host.logs.logs) == [("t", 1)]
-        assert roles.has_undeleted
+        assert roles.undeleted_ids == {DELETED.orders[0].topic_id}
         assert roles.is_offline("t")
     assert warnings(host) == 1
 
@@ -131,14 +131,14 @@ async def test_a_folder_that_cannot_be_renamed_holds_up_only_its_partition(
     host.produce(b"new")
     assert host.read() == [b"new"]
     assert folders(host) == expected
-    assert not roles.has_undeleted
+    assert not roles.undeleted_ids
 
 
 async def test_protected_set_aside_records_of_a_deleted_topic_go_later(host, refuse, monkeypatch):
     await host.replicas.roles.apply_image(NO_TOPICS)
     refuse("unlink")
     assert await host.replicas.roles.apply_image(DELETED)
-    assert host.replicas.roles.has_undeleted
+    assert host.replicas.roles.undeleted_ids
 
     monkeypatch.undo()
     assert await host.replicas.roles.apply_image(DELETED)
@@ -190,9 +190,9 @@ async def test_a_folder_that_cannot_be_read_either_waits_too(host, refuse, monke
     refuse("rename unlink open", number=errno.EROFS)
     for each in (DELETED, later, later):
         assert await roles.apply_image(each)
-        assert roles.has_undeleted and ("t", 0) not in host.logs.logs
+        assert roles.undeleted_ids and ("t", 0) not in host.logs.logs
     assert warnings(host) == 1
 
     monkeypatch.undo()
     assert await roles.apply_image(DELETED)
-    assert folders(host) == [] and not roles.has_undeleted
+    assert folders(host) == [] and not roles.undeleted_ids
