@@ -75,6 +75,7 @@ def write_list_offsets(
                 each._replace(offset=() if each.offset < 0 else (each.offset,))  # type: ignore[arg-type]
                 for each in response.partitions
             ],
+            response.gaps,
         )
     unsupported = {
         each[:2]
@@ -92,6 +93,7 @@ def write_list_offsets(
             else each
             for each in response.partitions
         ],
+        response.gaps,
     )
 
 

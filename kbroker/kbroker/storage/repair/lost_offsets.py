@@ -5,7 +5,7 @@ such a log leads, it first appends a batch without records that covers the lost 
 and consumers know such batches from compaction.
 
 If a sole replica can't know its former end, it skips to its *ceiling*, which zkserver stores before
-the log can reach it (see `server.control.every_broker.offset_ceilings`).
+the log can reach it (see `server.replication.offset_ceilings`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _MAX_GAP: Final = 1 << 40
 """Maximum number of offsets to skip. A larger gap can only come from a corrupt offset."""
 
 
-class Doubt(Enum):
+class UnknownEnds(Enum):
     """The sole replicas whose ends are unknown. The values are no valid topic ids."""
 
     ALL = "#all"
@@ -68,11 +68,11 @@ class LostOffsets:
         return self._resumed.pop((topic_id, partition), self.ceiling(topic_id, partition))
 
     @property
-    def doubts(self) -> set[Doubt]:
+    def doubts(self) -> set[UnknownEnds]:
         """The losses for which the former ends have yet to be noted."""
-        return {doubt for doubt in Doubt if self.former_end(doubt.value, 0)}
+        return {doubt for doubt in UnknownEnds if self.former_end(doubt.value, 0)}
 
-    def add_doubt(self, doubt: Doubt) -> None:
+    def add_doubt(self, doubt: UnknownEnds) -> None:
         """Record a loss in memory. Once written, it outlasts a crash before the ends are noted."""
         self.note(doubt.value, 0, 1)
 
@@ -159,6 +159,16 @@ def highest_named_offset(names: Iterable[str]) -> int:
     """Return the highest offset in the names of segments, indexes and snapshots."""
     numbered = [each for each in names if each[:20].isdecimal() and each[20:21] == "."]
     return max((int(each[:20]) for each in numbered), default=0)
+
+
+def has_filled_segment(files: Files, directory: str) -> bool:
+    """Return whether a directory has a segment that is not empty; blocking. Raises OSError."""
+    for name in files.list(directory):
+        if name.endswith(LOG_SUFFIX):
+            with closing(files.open(f"{directory}/{name}")) as file:
+                if file.size() > 0:
+                    return True
+    return False
 
 
 def end_of_segments(files: Files, directory: str) -> int:

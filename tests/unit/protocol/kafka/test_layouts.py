@@ -251,6 +251,8 @@ def response_for(call: KafkaCall, key: int, version: int) -> Any:
         return message._replace(
             partitions=tuple(p._replace(topic=t, **changes) for p, t in answered)
         )
+    if key == 2:
+        return message._replace(gaps=())  # only our own protocol has them
     if version >= {8: 10, 28: 6}.get(key, 99):
         return with_topics_of(message, call.message)
     if key == 9 and version >= 10:

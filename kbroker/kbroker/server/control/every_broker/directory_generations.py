@@ -39,7 +39,7 @@ from ....controller.metadata_image import MetadataImage
 from ....storage.directory.last_run import NO_GENERATION, REBUILT, DirectoryGeneration
 from ....storage.directory.loss_history import THIS_EPOCH, LossHistory
 from ....storage.log_types import NO_ROOM
-from ....storage.repair.lost_offsets import Doubt
+from ....storage.repair.lost_offsets import UnknownEnds
 from ...control_plane import OLDER_METADATA_ADVICE
 from ...logs.log_manager import LogManager
 from .producer_ids import allocate_block
@@ -103,9 +103,9 @@ class GenerationTracker:
         lost_offsets = self._logs.lost_offsets
         before = lost_offsets.doubts
         if is_replaced:
-            lost_offsets.add_doubt(Doubt.ALL)
+            lost_offsets.add_doubt(UnknownEnds.ALL)
         if self.loss_history.crash_epoch == THIS_EPOCH:
-            lost_offsets.add_doubt(Doubt.UNSYNCED)
+            lost_offsets.add_doubt(UnknownEnds.UNSYNCED)
         if lost_offsets.doubts != before:
             await self.on_disk(self._logs.save_lost_offsets)
 

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.broker.broker_messages import FetchPartition
+from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.errors import DiskFullError
 from kbroker.controller.metadata_image import PartitionImage
 
@@ -75,7 +76,7 @@ async def test_a_replica_does_not_lead_until_it_has_disk_space_to_skip_its_lost_
     replica = world.replicas.get(KEY)
     assert not replica.state.is_leader
     assert await world.replicas.roles.apply_image(elected)
-    assert (replica.state.is_leader, replica.log.log_end_offset) == (True, 5)
+    assert (replica.state.is_leader, replica.log.log_end_offset) == (True, CEILING_STEP)
     world.kill()
 
 

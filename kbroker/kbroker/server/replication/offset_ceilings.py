@@ -20,17 +20,17 @@ from duolog_protocol.remedies import ManualPage
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.logs import Logger
 
-from ....controller import ceiling_znodes as layout
-from ....controller import znodes
-from ....controller.ceiling_znodes import Ceiling, Return, ReturnedLog, ceiling_for
-from ....controller.metadata_image import MetadataImage, TopicImage
-from ....controller.topic_names import INTERNAL_TOPICS
-from ....partitions.topic_config import Durability, TopicConfig
-from ....storage.repair.lost_offsets import Doubt
-from ...logs.log_manager import LogManager
-from ...replication.replica_table import ReplicaTable, config_of
-from ..znode_reader import in_parallel
-from .directory_generations import GenerationTracker
+from ...controller import ceiling_znodes as layout
+from ...controller import znodes
+from ...controller.ceiling_znodes import Ceiling, Return, ReturnedLog, ceiling_for
+from ...controller.metadata_image import MetadataImage, TopicImage
+from ...controller.topic_names import INTERNAL_TOPICS
+from ...partitions.topic_config import Durability, TopicConfig
+from ...storage.repair.lost_offsets import UnknownEnds
+from ..control.every_broker.directory_generations import GenerationTracker
+from ..control.znode_reader import in_parallel
+from ..logs.log_manager import LogManager
+from .replica_table import ReplicaTable, config_of
 
 CEILING_CHECK_MS: Final = 2_000
 _REPLACED: Final = (
@@ -71,17 +71,17 @@ class OffsetCeilings:
             return
 
         async def prepare_topic(topic: TopicImage) -> None:
-            if Doubt.ALL in doubts:
+            if UnknownEnds.ALL in doubts:
                 await self._note_deleted_records(topic)
             sole = (self._table.broker_id,)
             numbers = [n for n, state in topic.partitions.items() if tuple(state.replicas) == sole]
-            if Doubt.ALL in doubts:
+            if UnknownEnds.ALL in doubts:
                 reason = _REPLACED.format(self._logs.directory)
                 self._table.shortened |= {(topic.name, number): reason for number in numbers}
 
             if not numbers or topic.name in INTERNAL_TOPICS:
                 return
-            if Doubt.ALL in doubts or (doubts and not _is_synced(topic, defaults)):
+            if UnknownEnds.ALL in doubts or (doubts and not _is_synced(topic, defaults)):
                 await self._skip_to_ceilings(topic, numbers)
             else:
                 await self._update(topic, lambda ceilings: ceilings)
