@@ -186,9 +186,10 @@ def steps() -> Iterator[str]:
     yield records.verify(survivor)
     yield f"restarted both; {up()}"
 
-    compose("rm", "--stop", "--force", survivor)
-    docker("volume", "rm", f"{PROJECT}_{survivor}")
-    yield f"replaced {survivor} with an empty one; {up()}"
+    for replaced in (survivor, f"zkserver-{json.loads(duolog('zk status --json'))['leader_id']}"):
+        compose("rm", "--stop", "--force", replaced)
+        docker("volume", "rm", f"{PROJECT}_{replaced}")
+        yield f"replaced {replaced} with an empty one; {up()}"
     duolog("cluster elect-leaders")
     records.send()
     yield records.verify()
