@@ -231,3 +231,20 @@ def _counts_as_oldest(header: BatchHeader, rejection: _Rejection | None, is_lega
     if rejection is None or rejection.has_ended:
         return is_legacy
     return rejection.is_awaited_retry(header)
+
+
+def producer_problem(code: KafkaErrorCode, header: BatchHeader) -> str:
+    """Return the message for a batch that conflicts with the state of its producer."""
+    reason = {
+        KafkaErrorCode.INVALID_PRODUCER_EPOCH: "the partition has seen a newer epoch",
+        KafkaErrorCode.INVALID_TXN_STATE: "the batch is not part of its open transaction",
+        KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED: "the partition has seen a newer coordinator",
+        KafkaErrorCode.UNKNOWN_PRODUCER_ID: (
+            f"an earlier transaction has used sequence {header.base_sequence}; abort this one"
+        ),
+        SEND_OLDEST_BATCH: (
+            f"an earlier batch may be missing before sequence {header.base_sequence}; "
+            "retry, starting with the oldest unacknowledged batch"
+        ),
+    }.get(code, f"sequence {header.base_sequence} does not follow the last batch")
+    return f"producer {header.producer_id} epoch {header.producer_epoch}: {reason}"

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import fields
+from math import isfinite
 
 import pytest
 
@@ -53,7 +54,7 @@ FEW_PARTITIONS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_
 
 
 def extreme(name, pick):
-    for value in sorted([*LIMITS, *RANGES.get(name, ())], reverse=pick is max):
+    for value in sorted([*LIMITS, *filter(isfinite, RANGES.get(name, ()))], reverse=pick is max):
         with suppress(ConfigError):
             return getattr(BrokerConfig(data="/", **{name: value}), name)
     raise AssertionError(name)

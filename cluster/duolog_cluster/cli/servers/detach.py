@@ -265,12 +265,10 @@ def _require_same_project(wanted: ClusterRecord, running: ClusterRecord, *, is_o
     """Raise UsageError if another project's cluster has the port or the directory."""
     if is_own or running.project == wanted.project:
         return
-    port = (
-        f" --port {running.ports[0]}" if running.ports else f" --data {shlex.quote(running.data)}"
-    )
+    which = f"--port {running.ports[0]}" if running.ports else f"--data {shlex.quote(running.data)}"
     rule = (
         f"{running} is already running, and belongs to another project: use other ports (--port 0 "
-        f"picks free ones) and another directory, or stop it with `duolog down{port}`"
+        f"picks free ones) and another directory, or stop it with `duolog down {which}`"
     )
     raise UsageError("--detach", running.directory, rule)
 

@@ -200,7 +200,7 @@ class OffsetCeilings:
             self._logs.lost_offsets.ceilings[topic.topic_id, number] = ceiling.offset
             replica = self._table.replicas.get((topic.name, number))
             if replica is not None and replica.topic_id == topic.topic_id:
-                replica.raise_ceiling(ceiling.offset)
+                replica.ceiling = max(replica.ceiling, ceiling.offset)
         return new
 
     async def _read(self, topic: TopicImage) -> tuple[Ceilings, int | None]:

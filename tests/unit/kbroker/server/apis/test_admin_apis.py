@@ -74,7 +74,7 @@ async def test_each_topic_of_a_request_has_its_own_error(client: AdminClient) ->
     assert await grow(
         client,
         admin.NewPartitions("a", 1, None),
-        admin.NewPartitions("b", 2, (admin.NewPartitionReplicas((1002,)),)),
+        admin.NewPartitions("b", 2, (admin.NewPartitionReplicas((1002, 1001)),)),
         admin.NewPartitions("missing", 2, None),
         admin.NewPartitions("twice", 2, None),
         admin.NewPartitions("twice", 3, None),
