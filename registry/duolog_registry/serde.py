@@ -134,9 +134,23 @@ class Serde:
 
         `message` names a type of a Protobuf schema; the default is the first.
         """
+        (result,) = await self.encode_each(subject, [text], message)
+        if isinstance(result, RegistryError):
+            raise result
+        return result
+
+    async def encode_each(
+        self, subject: str, texts: Sequence[str], message: str = ""
+    ) -> list[bytes | RegistryError]:
+        """Like `encode`, but with one call of the worker, and an error for each invalid text."""
         if subject not in self._latest:
             self._latest[subject] = (await self._source.version(subject, -1))["id"]
         schema_id = self._latest[subject]
         _, schema = await self._schema(schema_id)
-        data = await self._worker.call("encode", schema, text, message)
-        return b"".join([b"\0", schema_id.to_bytes(4), data])
+        prefix = b"\0" + schema_id.to_bytes(4)
+        return [
+            prefix + data
+            if problem is None
+            else RegistryError(Code.INVALID_SCHEMA, f"Invalid {schema.type} record: {problem}")
+            for data, problem in await self._worker.call("encode_each", schema, texts, message)
+        ]

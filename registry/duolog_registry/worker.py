@@ -22,7 +22,9 @@ class Worker:
         """Run a call of `formats.__main__`. Raises RegistryError."""
         result, problem = await self._process.ask((name, schema, *arguments), self._cpu_seconds)
         if problem is not None:
-            subject = f"{schema.type} {'record' if name in ('encode', 'decode') else 'schema'}"
+            subject = (
+                f"{schema.type} {'record' if name.startswith(('encode', 'decode')) else 'schema'}"
+            )
             raise RegistryError(Code.INVALID_SCHEMA, f"Invalid {subject}: {problem}")
         return result
 

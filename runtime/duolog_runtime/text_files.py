@@ -13,13 +13,13 @@ MAX_SMALL_BYTES: Final = 256 * 1024
 NOT_UTF_8: Final = "is not UTF-8: save it in that encoding"
 
 
-def read_small_text(setting: str, path: str) -> str:
+def read_small_text(setting: str, path: str, max_bytes: int = MAX_SMALL_BYTES) -> str:
     """Return the file that a setting names, with `\\n` as line end. Raises ConfigError."""
     try:
         with open_for_reading(path) as file:
-            data = file.read(MAX_SMALL_BYTES + 1)
-        if len(data) > MAX_SMALL_BYTES:
-            raise ConfigError(setting, path, f"is larger than {MAX_SMALL_BYTES} bytes")
+            data = file.read(max_bytes + 1)
+        if len(data) > max_bytes:
+            raise ConfigError(setting, path, f"is larger than {max_bytes} bytes")
         return io.TextIOWrapper(io.BytesIO(data), "utf-8-sig").read()
     except OSError as error:
         raise ConfigError(setting, path, f"cannot be read: {error.strerror or error}") from error

@@ -23,11 +23,15 @@ from duolog import Error
 from duolog_protocol.batches.record_decoding import Record
 
 MAX_JSON_LINE_BYTES: Final = 16 << 20
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
+_CONTROL_AS_INVALID: Final = bytes(
+    0xFF if byte < 32 and byte not in b"\t\n\r\x1b" else byte for byte in range(256)
+)
+"""Turns the unusual control characters into a byte that UTF-8 does not have."""
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "headers", "partition", "timestamp")
 _INFORMATION: Final = ("topic", "offset", "transaction", "key_decoded", "value_decoded")
 """Fields that a reader ignores."""
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_quoted: Final = json.encoder.encode_basestring
 
 
 class Entry(NamedTuple):
@@ -43,25 +47,21 @@ class Entry(NamedTuple):
 def as_text(data: bytes) -> str | None:
     """Return the text of bytes; None if they are no UTF-8 or have unusual control characters."""
     try:
-        text = data.decode()
+        return data.translate(_CONTROL_AS_INVALID).decode()
     except UnicodeDecodeError:
         return None
-    return None if _CONTROL.search(text) else text
 
 
 def line_of(record: Record, **information: str | None) -> bytes:
     """Return the line of a record with its line feed. Empty `information` is left out."""
-    found: dict[str, Any] = {
-        "topic": record.topic,
-        "partition": record.partition,
-        "offset": record.offset,
-        "timestamp": record.timestamp,
-        **_field("key", record.key),
-        **_field("value", record.value),
-        "headers": [{"name": name, **_field("value", data)} for name, data in record.headers],
-        **{name: text for name, text in information.items() if text},
-    }
-    line = _encode(found)
+    # Formatting the fields one by one takes a third of the time of a dict and `json.dumps`.
+    headers = [f'{{"name":{_quoted(name)},{_field("value", x)}}}' for name, x in record.headers]
+    more = [f',"{name}":{_quoted(text)}' for name, text in information.items() if text]
+    line = (
+        f'{{"topic":{_quoted(record.topic)},"partition":{record.partition},'
+        f'"offset":{record.offset},"timestamp":{record.timestamp},{_field("key", record.key)},'
+        f'{_field("value", record.value)},"headers":[{",".join(headers)}]{"".join(more)}}}'
+    )
     if not line.isascii():  # some programs also end lines at these characters
         for each in "\x85\u2028\u2029":
             line = line.replace(each, f"\\u{ord(each):04x}")
@@ -97,11 +97,12 @@ def is_entry(line: bytes) -> bool:
     )
 
 
-def _field(name: str, data: bytes | None) -> dict[str, str | None]:
+def _field(name: str, data: bytes | None) -> str:
     if data is None:
-        return {name: None}
-    text = as_text(data)
-    return {f"{name}_base64": base64.b64encode(data).decode()} if text is None else {name: text}
+        return f'"{name}":null'
+    if (text := as_text(data)) is None:
+        return f'"{name}_base64":"{base64.b64encode(data).decode()}"'
+    return f'"{name}":{_quoted(text)}'
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

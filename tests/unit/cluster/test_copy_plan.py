@@ -42,8 +42,7 @@ def planned(
     target = CopyTarget(TopicFacts("u", partitions, USUAL | dict(settings)), **dict(has))
     for each in present:
         target.placement.add(each, partitions)
-    for each in records:
-        target.copies.add(route(each, source, target.facts, options), source)
+    target.copies.add([route(each, source, target.facts, options) for each in records], source)
     counts = {name: len(codecs) - at for at, name in enumerate(codecs)}
     return plan_copy(source, counts, [target], options, NOW)
 

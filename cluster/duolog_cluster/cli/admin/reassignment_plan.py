@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from pathlib import Path
+from typing import Final
 
 from duolog import TopicPartition
 from duolog_protocol.errors import Error
 
 from ...operations.balancer import Balancer
-from ..common.text_input import read_stdin
+from ..common.text_input import read_whole
 
+_MAX_PLAN_BYTES: Final = 64 << 20
 Plan = dict[TopicPartition, tuple[int, ...]]
 """The replicas of each partition, the preferred leader first."""
 
@@ -28,7 +29,7 @@ async def read_plan(file: str) -> Plan:
 async def read_plan_and_log_dirs(file: str) -> tuple[Plan, set[tuple[int, str]]]:
     """Read a plan as `read_plan` does; also return the directories it names, with their brokers."""
     try:
-        value = json.loads(await read_stdin() if file == "-" else Path(file).read_bytes())
+        value = json.loads(await read_whole(file, _MAX_PLAN_BYTES, "a plan"))
     except OSError as error:
         raise Error(f"cannot read {file}: {error.strerror}") from error
     except (ValueError, RecursionError) as error:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from duolog_protocol.errors import Error
+from duolog_registry.schemas import MAX_SCHEMA_BYTES
 from duolog_runtime.text_files import read_small_text
 
 from ...extras import require
@@ -119,7 +120,7 @@ def _schema(options: argparse.Namespace) -> dict[str, Any]:
         for name, subject, x in options.reference
     ]
     return {
-        "schema": read_small_text("FILE", options.file),
+        "schema": read_small_text("FILE", options.file, MAX_SCHEMA_BYTES),
         "schemaType": kind,
         "references": references,
     }

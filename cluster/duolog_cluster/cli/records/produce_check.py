@@ -56,21 +56,28 @@ class InputCheck:
 
     def add(self, chunk: Chunk) -> None:
         """Count records. Raises Error for one that the producer would refuse."""
-        for line, (key, value, headers, partition, timestamp_ms) in chunk:
-            size_bytes = HEADER_BYTES + record_size_bytes(key, value, headers)
-            if size_bytes > self._request_bytes:
-                raise Error(
-                    f"{line.place}: the record needs {size_bytes:,} bytes, but the maximum is "
-                    f"{self._request_bytes:,}{RAISE_LIMIT}"
-                )
-            may_be_largest = size_bytes > max(self._survey.largest_bytes, _SMALL_BYTES)
-            if may_be_largest and value and self._codec is not Codec.NONE:
-                # The topic's limit applies to the compressed batch.
-                size_bytes -= max(len(value) - len(compress(self._codec, value)), 0)
-            if self._survey.count_record(size_bytes, timestamp_ms, has_key=key is not None):
-                self._survey.largest_place = line.place
-            if partition is not None and partition > self._last_partition:
-                self._last_partition, self._last_partition_place = partition, line.place
+        if not chunk.entries:
+            return
+        keys, values, headers, partitions, timestamps = zip(*chunk.entries, strict=True)
+        sizes = [HEADER_BYTES + size for size in map(record_size_bytes, keys, values, headers)]
+        if (size_bytes := max(sizes)) > self._request_bytes:
+            raise Error(
+                f"{chunk.lines[sizes.index(size_bytes)].place}: the record needs {size_bytes:,} "
+                f"bytes, but the maximum is {self._request_bytes:,}{RAISE_LIMIT}"
+            )
+
+        # The topic's limit applies to the compressed batch.
+        may_matter_bytes = max(self._survey.largest_bytes, _SMALL_BYTES)
+        if self._codec is not Codec.NONE and size_bytes > may_matter_bytes:
+            for at, value in enumerate(values):
+                if value and sizes[at] > may_matter_bytes:
+                    sizes[at] -= max(len(value) - len(compress(self._codec, value)), 0)
+        self._survey.count_records(sizes, keys, timestamps, lambda at: chunk.lines[at].place)
+
+        last = max({-1, *partitions} - {None})
+        if last > self._last_partition:
+            self._last_partition = last
+            self._last_partition_place = chunk.lines[partitions.index(last)].place
 
     async def require_fit(self, partitions_count: int) -> None:
         """Raise Error if the topic would refuse or lose a record, unless the user accepts that."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import repeat
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog import Error
+from duolog_protocol.batches.record_decoding import tuples_of
 
 from ...operations.record_lines import Entry, entry_of, is_entry
 from ..common.text_input import Line, read_lines, read_pieces
@@ -18,7 +20,12 @@ if TYPE_CHECKING:
 RAISE_LIMIT: Final = "; use --max-bytes to raise the limit"
 _DECODED: Final = re.compile(rb'"(key|value)_decoded"\s*:')
 
-Chunk = list[tuple[Line, Entry]]
+
+class Chunk(NamedTuple):
+    """Records, and the line of each."""
+
+    lines: Sequence[Line]
+    entries: Sequence[Entry]
 
 
 class InputFormat(NamedTuple):
@@ -53,61 +60,82 @@ class InputReader:
         self._first_line = b""
         self._has_decoded = False
 
-    async def chunks(
-        self, files: Sequence[str], on_read: Callable[[int], None]
-    ) -> AsyncIterator[Chunk]:
+    async def chunks(self, files: Sequence[str]) -> AsyncIterator[Chunk]:
         """Yield the records as they arrive. Raises Error after those before a wrong line."""
         form = self._form
         if form.delimiter is None:
-            source = read_lines(files, on_read, form.max_bytes, RAISE_LIMIT)
+            source = read_lines(files, form.max_bytes, RAISE_LIMIT)
         else:
-            source = read_pieces(files, form.delimiter, on_read, form.max_bytes, RAISE_LIMIT)
+            source = read_pieces(files, form.delimiter, form.max_bytes, RAISE_LIMIT)
 
         async for lines in source:
-            chunk: Chunk = []
-            for line in lines:
-                try:
-                    entry = self._json_entry(line) if form.is_json else await self._entry(line)
-                except Error as error:
-                    yield chunk
-                    raise Error(f"{line.place}: {error}") from error
-                if entry is not None:
-                    chunk.append((line, entry))
-                    self._count += 1
-            yield chunk
+            results: Sequence[Entry | Error | None]
+            if parse := self._json_entry if form.is_json else form.entry_of_line:
+                results = [_attempt(parse, line) for line in lines]
+            elif self._serde is not None:
+                results = await self._encoded(self._serde, self._plain_entries(lines))
+            else:
+                yield Chunk(lines, self._plain_entries(lines))
+                continue
 
-    async def _entry(self, line: Line) -> Entry | None:
+            kept: list[Line] = []
+            entries: list[Entry] = []
+            for line, result in zip(lines, results, strict=True):
+                if isinstance(result, Error):
+                    yield Chunk(kept, entries)
+                    raise Error(f"{line.place}: {result}") from result
+                if result is not None:
+                    kept.append(line)
+                    entries.append(result)
+            yield Chunk(kept, entries)
+
+    def _plain_entries(self, lines: list[Line]) -> list[Entry]:
         form = self._form
-        if form.entry_of_line is not None:
-            return form.entry_of_line(line)
-
-        key, value = _split(line.data, form.separator)
-        key = form.key if key is None else key
-        if key is None and form.separator:
-            self._without_key_count += 1
+        values = [line.data for line in lines]
         if form.delimiter is None:
-            if self._first_binary is None and not _is_text(line.data):
-                self._first_binary = line
-            if not self._count:
-                self._first_line = line.data
+            self._look_for_mistakes(lines, values)
+        self._count += len(lines)
 
-        if self._serde is None:
-            is_null = form.has_tombstones and not value
-            return Entry(key, None if is_null else value, form.headers, form.partition, None)
-        if key is None and not value.strip():
-            return None  # an empty line is no JSON
-        return await self._encoded(self._serde, key, value)
+        keys = [form.key] * len(values)
+        if form.separator:
+            parts = [value.partition(form.separator) for value in values]
+            keys = [head if has_key else form.key for head, has_key, _ in parts]
+            values = [tail if has_key else head for head, has_key, tail in parts]
+            self._without_key_count += keys.count(None)
 
-    async def _encoded(self, serde: Serde, key: bytes | None, value: bytes) -> Entry:
+        stored = [value or None for value in values] if form.has_tombstones else values
+        rest = map(repeat, (form.headers, form.partition, None))
+        return tuples_of(Entry, keys, stored, *rest)
+
+    def _look_for_mistakes(self, lines: list[Line], values: list[bytes]) -> None:
+        if not self._count:
+            self._first_line = values[0]
+        if self._first_binary is None and not _is_text(b"\n".join(values)):
+            self._first_binary = next(line for line in lines if not _is_text(line.data))
+
+    async def _encoded(self, serde: Serde, entries: list[Entry]) -> list[Entry | Error | None]:
+        """Replace the JSON of keys and values. An empty line is no JSON, and gives None."""
         form = self._form
-        if not _is_text(value) or (key and form.key_subject and not _is_text(key)):
-            raise Error("the line is not UTF-8, so it cannot be parsed as JSON")
-        if key is not None and form.key_subject:
-            key = await serde.encode(form.key_subject, key.decode())
-        encoded = None
-        if value:
-            encoded = await serde.encode(form.value_subject, value.decode(), form.message)
-        return Entry(key, encoded, form.headers, form.partition, None)
+        blanks = [entry.key is None and not (entry.value or b"").strip() for entry in entries]
+        texts = [entry.value or None for entry in entries]
+        texts = [None if is_blank else text for is_blank, text in zip(blanks, texts, strict=True)]
+        values = await _encoded_parts(serde, form.value_subject, texts, form.message)
+
+        plain_keys = [entry.key for entry in entries]
+        keys: Sequence[bytes | Error | None] = plain_keys
+        if form.key_subject:
+            keys = await _encoded_parts(serde, form.key_subject, plain_keys)
+
+        results: list[Entry | Error | None] = []
+        for is_blank, key, value in zip(blanks, keys, values, strict=True):
+            if isinstance(key, Error):
+                results.append(key)
+            elif isinstance(value, Error):
+                results.append(value)
+            else:
+                entry = Entry(key, value, form.headers, form.partition, None)
+                results.append(None if is_blank else entry)
+        return results
 
     def _json_entry(self, line: Line) -> Entry | None:
         """Return the record of a line of --json-lines; None for an empty line. Raises Error."""
@@ -150,11 +178,29 @@ class InputReader:
             yield f"{self._first_binary.place} is not UTF-8: such lines are sent unchanged"
 
 
-def _split(line: bytes, separator: bytes) -> tuple[bytes | None, bytes]:
-    if not separator:
-        return None, line
-    key, found, value = line.partition(separator)
-    return (key, value) if found else (None, line)
+def _attempt(parse: Callable[[Line], Entry | None], line: Line) -> Entry | Error | None:
+    try:
+        return parse(line)
+    except Error as error:
+        return error
+
+
+async def _encoded_parts(
+    serde: Serde, subject: str, parts: list[bytes | None], message: str = ""
+) -> list[bytes | Error | None]:
+    """Encode keys or values with one call. None stays None."""
+    results: list[bytes | Error | None] = [None] * len(parts)
+    texts: dict[int, str] = {}
+    for at, part in enumerate(parts):
+        if part is not None and _is_text(part):
+            texts[at] = part.decode()
+        elif part is not None:
+            results[at] = Error("the line is not UTF-8, so it cannot be parsed as JSON")
+
+    encoded = await serde.encode_each(subject, list(texts.values()), message) if texts else []
+    for at, result in zip(texts, encoded, strict=True):
+        results[at] = result
+    return results
 
 
 def _is_text(line: bytes) -> bool:

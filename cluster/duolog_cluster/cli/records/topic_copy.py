@@ -190,9 +190,10 @@ class _CopyRun:
             self._schemas = SchemaCopy(self._records.topic, parts)
 
         async def add(records: Sequence[Record]) -> None:
-            copied = await planner.add(records)
-            for record in copied if has_other_registry else ():
-                self._schemas.add(record, self._topic_for(record))
+            copies = await planner.add(records, may_change_keys=has_other_registry)
+            for topic in copies if has_other_registry else ():
+                for copy in copies[topic]:
+                    self._schemas.add(copy.record, topic)
 
         await planner.start()
         await self._find_target(is_elsewhere=is_elsewhere)

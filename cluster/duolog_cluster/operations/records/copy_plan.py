@@ -61,34 +61,39 @@ class Survey:
     """Number of copies whose key chooses their partition."""
     placement: KeyPlacement = field(default_factory=KeyPlacement)
 
-    def add(self, routed: RoutedRecord, source: TopicFacts) -> None:
-        """Count one copy."""
-        record = routed.record
-        if self.count_record(
-            routed.size_bytes, routed.timestamp_ms, has_key=record.key is not None
-        ):
-            self.largest_place = place_of(record)
-        if routed.partition is None and record.key is not None:
-            self.moved_count += 1
-        self.placement.add(record, source.partitions_count)
+    def add(
+        self, copies: Sequence[RoutedRecord], source: TopicFacts, *, needs_placement: bool = True
+    ) -> None:
+        """Count copies. Hashing their keys is slow, and matters only if a key can move."""
+        if not copies:
+            return
+        records, partitions, timestamps, _ = zip(*copies, strict=True)
+        sizes, keys = [copy.size_bytes for copy in copies], [record.key for record in records]
+        self.count_records(sizes, keys, timestamps, lambda at: place_of(records[at]))
 
-    def count_record(self, size_bytes: int, timestamp_ms: int | None, *, has_key: bool) -> bool:
-        """Count what `storage_warnings` needs. Returns whether the record is the largest so far."""
-        self.count += 1
-        self.keyless_count += not has_key
-        self.size_bytes += size_bytes
-        if timestamp_ms is not None:
-            self._add_timestamp(timestamp_ms)
-        is_largest = size_bytes > self.largest_bytes
-        if is_largest:
-            self.largest_bytes = size_bytes
-        return is_largest
+        if needs_placement or None in partitions:
+            for record, partition in zip(records, partitions, strict=True):
+                self.moved_count += partition is None and record.key is not None
+                self.placement.add(record, source.partitions_count)
 
-    def _add_timestamp(self, timestamp_ms: int) -> None:
-        if self.oldest_ms is None or timestamp_ms < self.oldest_ms:
-            self.oldest_ms = timestamp_ms
-        if self.newest_ms is None or timestamp_ms > self.newest_ms:
-            self.newest_ms = timestamp_ms
+    def count_records(
+        self,
+        sizes: Sequence[int],
+        keys: Sequence[bytes | None],
+        timestamps: Sequence[int | None],
+        place_at: Callable[[int], str],
+    ) -> None:
+        """Count what `storage_warnings` needs, for at least one record."""
+        self.count += len(sizes)
+        self.keyless_count += keys.count(None)
+        self.size_bytes += sum(sizes)
+        if (largest_bytes := max(sizes)) > self.largest_bytes:
+            self.largest_bytes = largest_bytes
+            self.largest_place = place_at(sizes.index(largest_bytes))
+
+        known = [ms for ms in {self.oldest_ms, self.newest_ms, *timestamps} if ms is not None]
+        self.oldest_ms = min(known, default=None)
+        self.newest_ms = max(known, default=None)
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from ..plans import listed
 from ..resets import offsets_at
 from .batches import next_records
 from .copy_plan import CopyPlan, CopyTarget, plan_copy
-from .copy_routes import CopyOptions, TopicFacts, route
+from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, route
 from .dead_letters import FailedRecord, failed_record_of
 from .receipts import TRANSACTIONAL_ID_PREFIX, Receipts, read_receipts
 from .scan import Query, Scan, Unread
@@ -136,25 +136,31 @@ class CopyPlanner:
             return None, failed
         return target, failed
 
-    async def add(self, records: Sequence[Record]) -> list[Record]:
-        """Count records of the source, and return those that will be copied. Raises Error."""
+    async def add(
+        self, records: Sequence[Record], *, may_change_keys: bool = False
+    ) -> dict[str, list[RoutedRecord]]:
+        """Count records of the source, and return the copies for each target. Raises Error."""
         for name in set(map(self.options.topic_for, records)) - {*self.targets, *self._missing}:
             if name is not None:
                 await self._find_origin(name)
 
-        copied = []
+        copies: dict[str, list[RoutedRecord]] = {name: [] for name in self.targets}
         for record in records:
             target, failed = self.target_for(record, self._receipts, self.tally)
             if target is not None:
-                copied.append(record)
                 routed = route(record, self.source, target.facts, self.options)
-                target.copies.add(routed, self.source)
+                copies[target.facts.name].append(routed)
                 if self._receipts is not None and failed is not None:
                     self._receipts.add(target.facts.topic_id, record, failed)
             if not self.options.target and (origin := self.targets.get(self._origin(record))):
                 origin.failures.add(record, failed, is_returned=target is not None)
-        self.tally.count += len(copied)
-        return copied
+
+        needs_placement = may_change_keys or not self.options.target
+        for name, routed_records in copies.items():
+            survey = self.targets[name].copies
+            survey.add(routed_records, self.source, needs_placement=needs_placement)
+            self.tally.count += len(routed_records)
+        return copies
 
     def _origin(self, record: Record) -> str:
         return self.options.topic_for(record) or ""

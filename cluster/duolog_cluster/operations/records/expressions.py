@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import jmespath
-from jmespath import exceptions
+from jmespath import exceptions, visitor
 
 _FIELDS: Final = ("key", "value", "headers", "partition", "offset", "timestamp")
 _MAX_COLUMNS: Final = 20
@@ -74,11 +74,12 @@ def evaluate(
     test = jmespath.compile(condition or "@")
     compiled = list(map(jmespath.compile, columns))
     has_wrong_types = False
+    interpreter = visitor.TreeInterpreter()  # `search` would build one for each record
 
     def result(expression: Any, document: Any) -> Any:
         nonlocal has_wrong_types
         try:
-            return expression.search(document)
+            return interpreter.visit(expression.parsed, document)
         except _WRONG_TYPE:
             has_wrong_types = True
             return None

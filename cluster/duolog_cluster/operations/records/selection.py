@@ -108,9 +108,11 @@ class Search:
 
     def may_match(self, record: Record) -> bool:
         """Exclude most records of plain text at a fraction of the cost of `matches`."""
-        if record.headers:
-            return True
-        text = as_text(b"%b %b" % (record.key or b"", record.value or b""))
+        parts = [record.key or b"", record.value or b""]
+        for name, value in record.headers:
+            shown = b"null" if value is None else value
+            parts.append(b"%b=%b" % (name.encode(errors="surrogatepass"), shown))
+        text = as_text(b" ".join(parts))  # a schema's id isn't text, wherever it is
         return text is None or "\\" in text or self._word in text.casefold()
 
     def matches(self, found: Found) -> bool:
@@ -209,8 +211,10 @@ class Selection:
 
     def _found(self, record: Record, state: str, decoded: _Decodings) -> Found:
         key_style, value_style = self.view.key_style, self.view.value_style
-        key = shown_of(record.key, key_style, decoded.get(_key_of(record)), is_key=True)
-        value = shown_of(record.value, value_style, decoded.get(_value_of(record)))
+        decoded_key = decoded.get(_key_of(record)) if decoded else None
+        decoded_value = decoded.get(_value_of(record)) if decoded else None
+        key = shown_of(record.key, key_style, decoded_key, is_key=True)
+        value = shown_of(record.value, value_style, decoded_value)
         if record.topic == OFFSETS_TOPIC:
             from ..offsets_topic import texts_of
 
