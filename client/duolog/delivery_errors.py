@@ -6,6 +6,8 @@ False if the broker may have stored the record despite the error.
 
 from __future__ import annotations
 
+import copy
+
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, Error, OffsetOutOfRangeError
 
@@ -55,6 +57,18 @@ class RecordDecodeError(Error):
 
 class IllegalOperationError(Error):
     """The call is not allowed in this state of the client, such as outside a transaction."""
+
+
+def copy_of(error: BaseException) -> BaseException:
+    """Return an error to raise in place of a stored one.
+
+    Each `raise` lengthens an exception's traceback, which keeps the frames of all callers alive.
+    """
+    if not isinstance(error, Error):  # a bug, whose traceback matters
+        return error
+    fresh = copy.copy(error)
+    fresh.__cause__ = error.__cause__
+    return fresh
 
 
 def is_definite(error: Error) -> bool:

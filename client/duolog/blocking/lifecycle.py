@@ -50,7 +50,13 @@ class Lifecycle(ClientLifecycle):
         """No start has begun, so nothing in the client belongs to one process."""
         self.abandoning: asyncio.Task[Any] | None = None
         """The task that stops the client in the background, without a waiting caller."""
+        self._finalizer: weakref.finalize[Any, Any] | None = None
         self._starting: asyncio.Task[Exception | None] | None = None
+
+    def stop_when_dropped(self, owner: object, on_dropped: Callable[[Lifecycle], None]) -> None:
+        """Call a function if the program drops the blocking object before it has stopped it."""
+        self._finalizer = weakref.finalize(owner, on_dropped, self)
+        self._finalizer.atexit = False
 
     def move_to(self, thread: ClientThread) -> None:
         """Continue in a child process, with the subscription and the listeners of the client."""
@@ -143,6 +149,8 @@ class Lifecycle(ClientLifecycle):
             if not self._access.is_in_run():  # else a handler has called
                 self.on_stopped()
                 self.thread.clients.pop(self, None)
+                if self._finalizer is not None and not self.is_new:
+                    self._finalizer.detach()  # a handler can lead from here back to the owner
 
     def abandon(self) -> asyncio.Task[Any]:
         """Stop the client as after an exception, because the process ends or has dropped it."""

@@ -21,6 +21,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.addresses import parse_address
 from duolog_protocol.apis import API_VERSIONS, AnyApi, Api, ApiVersionsRequest, Q, R
 from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from duolog_protocol.broker.sasl_messages import SASL_HANDSHAKE, SaslHandshakeRequest
@@ -523,12 +524,7 @@ def parse_servers(servers: str | list[str], security_protocol: str = "PLAINTEXT"
         if protocol.upper() in _PROTOCOLS - {security_protocol.upper()}:
             rule = f"must be host:port or {security_protocol}://host:port"
             raise ValueError(f"{each.strip()!r} {rule}, or needs another security_protocol")
-        host, colon, port = text.rpartition(":")
-        if not colon or (":" in host and not host.startswith("[")):
-            host, port = text, str(DEFAULT_PORT)
-        if not host or not port.isdigit() or not 0 < int(port) < 65536:
-            raise ValueError(f"{text!r} is not of the form host:port")
-        found.append((host.strip("[]"), int(port)))
+        found.append(parse_address(text, DEFAULT_PORT))
     if not found:
         raise ValueError("contains no address")
     return found

@@ -19,6 +19,7 @@ from ..arguments import Partitions, each_partition, entries, one_partition, plai
 from ..arguments import partitions as as_partitions
 from ..brokers.offset_lookup import list_offsets
 from ..clock import Clock, within
+from ..delivery_errors import copy_of
 from ..errors import IllegalOperationError
 from ..values import OffsetAndTimestamp
 from .assignment import Origin
@@ -154,7 +155,7 @@ class Positions:
             while state.position is None:
                 self._source.check()
                 if state.error is not None:
-                    raise state.error
+                    raise copy_of(state.error)
                 await self._source.wait()
                 state = self._assignment.state(partition)  # a rebalance may have replaced it
         return state.position

@@ -154,6 +154,11 @@ class Accumulator:
             failed += self._after(queue, queue.fail_all(UnknownTopicOrPartitionError(text)))
         return failed
 
+    def forget_topic(self, topic: str) -> None:
+        """Drop the queues of a topic, which must be empty."""
+        for queue in self.topics.pop(topic).queues:
+            del self._queues[topic, queue.partition]
+
     def forget_producer_id(self) -> None:
         """Request a new producer id; another cluster may give the old one to a second producer."""
         self.producer_id = -1

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
+from duolog_protocol.addresses import parse_address
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.zk.paths import path_problem
 from duolog_protocol.zk.zk_messages import PASSWORD_BYTES, ConnectRequest, ConnectResponse
@@ -73,17 +74,10 @@ def parse_hosts(given: str | Sequence[str]) -> Hosts:
     if problem is not None:
         raise ConfigError("hosts", text, f"chroot: {problem}")
 
-    addresses: list[tuple[str, int]] = []
-    for each in servers.split(","):
-        host, colon, port = each.strip().rpartition(":")
-
-        # The colons of an IPv6 address such as [::1] introduce no port.
-        if not colon or each.strip().endswith("]"):
-            host, port = each.strip(), str(DEFAULT_PORT)
-        host = host.removeprefix("[").removesuffix("]")
-        if not host or not port.isdecimal() or not 0 < int(port) < 65_536:
-            raise ConfigError("hosts", text, "must be HOST[:PORT][,HOST[:PORT]...][/chroot]")
-        addresses.append((host, int(port)))
+    try:
+        addresses = [parse_address(each, DEFAULT_PORT) for each in servers.split(",")]
+    except ValueError:
+        raise ConfigError("hosts", text, "must be HOST[:PORT][,HOST[:PORT]...][/chroot]") from None
     return Hosts(tuple(addresses), "" if chroot == "/" else chroot)
 
 

@@ -6,55 +6,28 @@ tells whether the real one would be allowed, and changes nothing.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from duolog import Acl, Stat, ZkClient
+from duolog.zk.trees import for_all, levels
 from duolog_protocol.errors import BadVersionError, Error, NoAuthError, NoNodeError
 from duolog_runtime.problems import UsageError
 
 from .own_state import losses_of_znodes
 from .plans import ChangePlan
 
-T = TypeVar("T")
 _IMPOSSIBLE_VERSION: Final = 2**31 - 1
-_IN_FLIGHT: Final = 64
 _DIGEST: Final = re.compile(r"[A-Za-z0-9+/]{27,}={0,2}")
 """SHA-1 in Base64, or a longer hash, which Apache ZooKeeper can be set to use."""
 
 
-async def _for_all(paths: Sequence[str], call: Callable[[str], Awaitable[T]]) -> list[T]:
-    """Call a function for each path, with several requests in flight."""
-    results: list[T] = []
-    for start in range(0, len(paths), _IN_FLIGHT):
-        calls = map(call, paths[start : start + _IN_FLIGHT])
-        for result in await asyncio.gather(*calls, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
-            results.append(result)
-    return results
-
-
 async def list_subtree(zk: ZkClient, top: str) -> list[str]:
     """Return the paths of a znode and its descendants, level by level. Raises Error."""
-
-    async def children(path: str) -> list[str]:
-        try:
-            return [f"{path.rstrip('/')}/{name}" for name in sorted(await zk.get_children(path))]
-        except NoNodeError:
-            if path == top:
-                raise
-            return []
-
-    paths, level = [], [top]
-    while level:
-        paths += level
-        level = [path for names in await _for_all(level, children) for path in names]
-    return paths
+    return [path for level in await levels(top, zk.get_children) for path in level]
 
 
 async def _require_allowed(paths: Sequence[str], write: Callable[..., Awaitable[object]]) -> None:
@@ -66,7 +39,7 @@ async def _require_allowed(paths: Sequence[str], write: Callable[..., Awaitable[
         except NoAuthError as error:
             raise NoAuthError(f"an ACL forbids this for {path}, so nothing was changed") from error
 
-    await _for_all(paths, probe)
+    await for_all(paths, probe)
 
 
 def check_acl(acl: Sequence[Acl]) -> None:

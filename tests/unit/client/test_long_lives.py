@@ -1,0 +1,119 @@
+"""A call affects no other, and a client keeps nothing that it no longer needs."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import traceback
+import weakref
+
+import pytest
+
+import duolog
+from duolog import TopicPartition
+from duolog.brokers.connection import parse_servers
+from duolog.core.zk_session import parse_hosts
+
+from .sim_support import T0, Scene, simulated
+from .zk_support import Zk
+
+QUICK = {"group_initial_rebalance_delay_ms": 0, "auto_create_topics_enable": False}
+
+
+@simulated(**QUICK)
+async def test_a_failed_look_up_leaves_the_subscription_alone(scene: Scene) -> None:
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.subscribe("late")
+        with pytest.raises(duolog.UnknownTopicOrPartitionError):
+            await consumer.partitions_for_topic("late", timeout=0.5)
+        await scene.admin.create_topics("late")
+        async with scene.cluster.producer() as producer:
+            await producer.send("late", b"a")
+        assert (await consumer.getone(timeout=30)).value == b"a"
+
+
+@simulated()
+async def test_max_block_ms_of_zero_never_waits(scene: Scene) -> None:
+    async with scene.cluster.producer(max_block_ms=0) as producer:
+        began_ms = scene.world.elapsed_ms
+        with pytest.raises(duolog.UnknownTopicOrPartitionError, match="max_block_ms is 0"):
+            await producer.send("t", b"a")
+        assert scene.world.elapsed_ms == began_ms
+        await scene.world.sleep(1)
+        assert (await producer.send_and_wait("t", b"a", partition=0)).offset == 0
+
+
+@simulated(**QUICK)
+async def test_a_timeout_covers_the_wait_for_dropped_partitions(scene: Scene) -> None:
+    await scene.write("a")
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.assign(T0)
+        await consumer.getone()
+        await consumer.getmany()
+        scene.cluster.pause(scene.cluster.brokers[0])
+        consumer.assign(TopicPartition("other", 0))
+        began_ms = scene.world.elapsed_ms
+        for call in (consumer.commit(timeout=0.5), consumer.committed(T0, timeout=0.5)):
+            with pytest.raises(duolog.RequestTimeoutError, match="within 500 ms"):
+                await call
+        assert scene.world.elapsed_ms - began_ms < 1_100
+        scene.cluster.resume(scene.cluster.brokers[0])
+        assert await consumer.committed(T0) == 1
+
+
+@simulated(**QUICK)
+async def test_a_producer_forgets_a_deleted_topic_and_can_use_its_name_again(scene: Scene) -> None:
+    async with scene.cluster.producer(metadata_max_age_ms=500) as producer:
+        for _ in range(2):
+            await scene.admin.create_topics("reply")
+            assert (await producer.send_and_wait("reply", b"a")).offset == 0
+            await producer.send_and_wait("t", b"a", partition=0)
+            await scene.admin.delete_topics("reply")
+            await scene.world.sleep(5)
+            assert producer._cluster.topics == producer._cluster.metadata.topics.keys() == {"t"}
+        assert (await producer.send_and_wait("t", b"a", partition=0)).offset == 2
+
+
+@simulated()
+async def test_the_traceback_of_a_stored_error_does_not_grow(scene: Scene) -> None:
+    lengths = []
+    fenced, successor = (scene.cluster.producer(transactional_id="p") for _ in range(2))
+    async with fenced, successor:
+        for _ in range(4):
+            with pytest.raises(duolog.ProducerFencedError) as raised:
+                async with fenced.transaction():
+                    await fenced.send("t", b"a")
+            lengths.append(len(traceback.extract_tb(raised.value.__traceback__)))
+    assert lengths[1] == lengths[2] == lengths[3]
+
+
+def test_a_stopped_blocking_consumer_is_freed(duolog_cluster) -> None:
+    def job():
+        with duolog.BlockingConsumer("jobs", **settings) as consumer:
+            consumer.run(lambda _record: consumer.stop())
+        return weakref.ref(consumer)
+
+    duolog_cluster.produce("jobs", "a")
+    settings = {"bootstrap_servers": duolog_cluster.bootstrap_servers}
+    settings["auto_offset_reset"] = "earliest"
+    consumers = [job() for _ in range(4)]
+    gc.collect()
+    assert [each() for each in consumers[:2]] == [None, None]  # a thread may hold the last ones
+
+
+@pytest.mark.parametrize("text", ["[::1]", "::1", "[::1]:7", " [::1]:7"])
+def test_all_clients_read_an_ipv6_address_alike(text) -> None:
+    kafka, zookeeper = (7, 7) if text.endswith("7") else (9092, 2181)
+    assert parse_servers(text) == [("::1", kafka)]
+    assert parse_hosts(text).addresses == (("::1", zookeeper),)
+
+
+@pytest.mark.slow
+@pytest.mark.one_loop
+async def test_a_tree_deeper_than_the_stack_is_created_and_deleted() -> None:
+    async with asyncio.timeout(120), Zk() as server:
+        zk = await server.client()
+        await zk.ensure_path("/d" * 1_100)
+        await asyncio.gather(*[zk.create(f"/d/{number}") for number in range(600)])
+        await zk.delete("/d", recursive=True)
+        assert await zk.exists("/d") is None
