@@ -53,11 +53,7 @@ class ClientLifecycle:
     def on_start_failed(self) -> None:
         """Allow another start, unless the program has stopped the client meanwhile."""
         if self.is_running:
-            self.renew()
-
-    def renew(self) -> None:
-        """Allow another start, after a failed one that has cleaned up with `stop`."""
-        self._enter(Stage.NEW)
+            self._enter(Stage.NEW)
 
     def on_stop(self, caller: object = None) -> None:
         """Record a call of `stop` by a task or a thread. It has no effect before the start."""

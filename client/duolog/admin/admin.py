@@ -10,9 +10,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Self
 
-from ..brokers.security import checked_security
-from ..brokers.settings import addresses, cluster_settings, random_source
-from ..clock import Clock, SystemClock
+from ..brokers.client_core import ClientCore
+from ..clock import Clock
 from ..values import Health
 from . import configs, groups, partitions, security, shares, topics, transactions
 from .calls import AdminCalls
@@ -60,29 +59,30 @@ class Admin:
         wire_protocol: str = "auto",
         connections_max_idle_ms: int = 180_000,
     ) -> None:
-        servers = addresses(bootstrap_servers, security_protocol)
-        security = checked_security(
-            security_protocol=security_protocol,
-            ssl_context=ssl_context,
-            sasl_mechanism=sasl_mechanism,
-            user=sasl_plain_username,
-            password=sasl_plain_password,
-            token_provider=sasl_oauth_token_provider,
+        self._calls = AdminCalls(
+            ClientCore(
+                "admin",
+                bootstrap_servers=bootstrap_servers,
+                client_id=client_id,
+                request_timeout_ms=request_timeout_ms,
+                retry_backoff_ms=retry_backoff_ms,
+                retry_backoff_max_ms=retry_backoff_max_ms,
+                reconnect_backoff_ms=reconnect_backoff_ms,
+                reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+                socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+                connections_max_idle_ms=connections_max_idle_ms,
+                metadata_max_age_ms=metadata_max_age_ms,
+                wire_protocol=wire_protocol,
+                rng=rng,
+                clock=clock,
+                security_protocol=security_protocol,
+                ssl_context=ssl_context,
+                sasl_mechanism=sasl_mechanism,
+                sasl_plain_username=sasl_plain_username,
+                sasl_plain_password=sasl_plain_password,
+                sasl_oauth_token_provider=sasl_oauth_token_provider,
+            )
         )
-        settings = cluster_settings(
-            client_id="duolog-admin" if client_id is None else client_id,
-            request_timeout_ms=request_timeout_ms,
-            retry_backoff_ms=retry_backoff_ms,
-            retry_backoff_max_ms=retry_backoff_max_ms,
-            metadata_max_age_ms=metadata_max_age_ms,
-            socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
-            reconnect_backoff_ms=reconnect_backoff_ms,
-            reconnect_backoff_max_ms=reconnect_backoff_max_ms,
-            security=security,
-            wire_protocol=wire_protocol,
-            connections_max_idle_ms=connections_max_idle_ms,
-        )
-        self._calls = AdminCalls(servers, settings, random_source(rng), clock or SystemClock())
 
     async def start(self, timeout: float | None = None) -> None:
         """Connect to the cluster.

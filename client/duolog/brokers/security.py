@@ -27,11 +27,13 @@ def checked_security(
     security_protocol: str,
     ssl_context: ssl.SSLContext | None,
     sasl_mechanism: str,
-    user: str | None,
-    password: str | None,
-    token_provider: TokenProvider | None,
+    sasl_plain_username: str | None,
+    sasl_plain_password: str | None,
+    sasl_oauth_token_provider: TokenProvider | None,
 ) -> Security:
     """Check the settings. Raises ConfigError, also for a setting that would have no effect."""
+    user, password = sasl_plain_username, sasl_plain_password
+    token_provider = sasl_oauth_token_provider
     protocol = str(security_protocol).upper()
     if protocol not in PROTOCOLS:
         rule = f"must be one of {', '.join(PROTOCOLS)}"

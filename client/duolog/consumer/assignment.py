@@ -55,6 +55,12 @@ class Assignment:
             if origin is not Origin.PROGRAM and not subscription.wants(state.topic):
                 state.progress.is_sought = False
 
+    def forget_subscribed(self) -> None:
+        """Drop the partitions of a subscription, which a new start must look up again."""
+        if self.origin is Origin.SUBSCRIPTION:
+            self.subscription.is_resolved = False
+            self.states.clear()
+
     def add(self, partition: TopicPartition) -> PartitionPosition:
         """Add a partition from the group. It keeps a seek that the rebalance has interrupted."""
         state = self.states[partition] = PartitionPosition(*partition)

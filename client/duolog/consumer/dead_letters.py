@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -10,7 +10,6 @@ from typing import Any, Final
 from ..errors import ConfigError, Error, MessageTooLargeError
 from ..producer.producer import Producer
 from ..values import ConsumerRecord
-from .run_settings import ConnectionOptions
 
 MAX_ERROR_CHARS: Final = 1_000
 MAX_RECORD_BYTES: Final = 100 * 1024 * 1024
@@ -20,7 +19,7 @@ MAX_RECORD_BYTES: Final = 100 * 1024 * 1024
 class DeadLetters:
     """A dead-letter topic with its producer."""
 
-    def __init__(self, topic: str, group_id: str | None, connection: ConnectionOptions) -> None:
+    def __init__(self, topic: str, group_id: str | None, connection: Mapping[str, Any]) -> None:
         self.topic = topic
         self._group_id = group_id
         self._create = partial(

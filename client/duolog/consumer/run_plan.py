@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import logging
-import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 from ..arguments import one_name
-from ..brokers.settings import at_least, one_of
+from ..brokers.settings import at_least, one_of, random_source
 from ..core.group_settings import GroupSettings
 from ..core.job_queue import ORDERS, JobQueue, QueueSettings
 from ..core.retry_gate import RetryGate
@@ -17,7 +16,7 @@ from ..errors import ConfigError
 from .deserializer_errors import DeserializerErrors
 from .handler_calls import HandlerCalls
 from .record_source import RecordSource
-from .run_settings import ConnectionOptions, ExceptionClasses, RunCounts, RunSettings
+from .run_settings import ExceptionClasses, RunCounts, RunSettings
 from .runner import Runner
 
 
@@ -40,8 +39,7 @@ class RunPlan:
         batch_wait_ms: int,
         group_settings: GroupSettings,
         max_bytes: int,
-        connection: ConnectionOptions,
-        rng: random.Random,
+        connection: Mapping[str, Any],
     ) -> None:
         """`connection` has the settings for the producer of dead letters. Raises ConfigError."""
         one_of("order", order, ORDERS)
@@ -74,7 +72,9 @@ class RunPlan:
         )
         backoff_ms = at_least("retry_backoff_ms", retry_backoff_ms, 0)
         backoff_max_ms = max(at_least("retry_backoff_max_ms", retry_backoff_max_ms, 0), backoff_ms)
-        gate = RetryGate(self._settings.concurrency, backoff_ms, backoff_max_ms, rng)
+        gate = RetryGate(
+            self._settings.concurrency, backoff_ms, backoff_max_ms, random_source(connection["rng"])
+        )
         self._queue = JobQueue(queue_settings, gate)
 
     def runner(self, source: RecordSource, counts: RunCounts) -> Runner:

@@ -3,18 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from typing import NamedTuple, TypedDict
 
 from ..arguments import refuse_coroutine
 from ..errors import RecordDecodeError
-
-if TYPE_CHECKING:
-    import random
-    from ssl import SSLContext
-
-    from duolog_runtime.sasl_client import TokenProvider
-
-    from ..clock import Clock
 
 ExceptionClasses = type[Exception] | tuple[type[Exception], ...]
 
@@ -30,24 +22,6 @@ class RunOptions(TypedDict, total=False):
     dead_letter_topic: str | None
     max_pending_records: int
     retry_forever: ExceptionClasses
-
-
-class ConnectionOptions(TypedDict):
-    """The arguments of a consumer that its producer of dead letters gets too."""
-
-    bootstrap_servers: str | list[str]
-    client_id: str
-    request_timeout_ms: int
-    wire_protocol: str
-    connections_max_idle_ms: int
-    rng: random.Random | None
-    clock: Clock | None
-    security_protocol: str
-    ssl_context: SSLContext | None
-    sasl_mechanism: str
-    sasl_plain_username: str | None
-    sasl_plain_password: str | None
-    sasl_oauth_token_provider: TokenProvider | None
 
 
 class RunSettings(NamedTuple):

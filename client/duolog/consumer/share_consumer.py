@@ -29,22 +29,17 @@ from duolog_protocol.errors import (
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, names
-from ..brokers.cluster_client import ClusterClient
+from ..brokers.client_core import ClientCore
 from ..brokers.connection import Purpose
 from ..brokers.coordinator_calls import Coordinators
-from ..brokers.security import checked_security
 from ..brokers.settings import (
-    addresses,
     at_least,
-    cluster_settings,
     one_of,
-    random_source,
     short_text,
 )
-from ..clock import Clock, SystemClock, request_ms
+from ..clock import Clock, request_ms
 from ..core.fetch_sizes import decoded_size, max_response_bytes, max_result_bytes
 from ..errors import IllegalOperationError, RecordDecodeError
-from ..lifecycle import ClientLifecycle
 from ..values import Health
 from .share_session import FetchLimits, PartitionId, ShareSession
 
@@ -130,7 +125,35 @@ class ShareConsumer:
         sasl_oauth_token_provider: TokenProvider | None = None,
         wire_protocol: str = "auto",
         connections_max_idle_ms: int = 180_000,
+        retry_backoff_max_ms: int = 1000,
+        reconnect_backoff_ms: int = 50,
+        reconnect_backoff_max_ms: int = 1000,
+        socket_connection_setup_timeout_ms: int = 10_000,
+        metadata_max_age_ms: int = 300_000,
     ) -> None:
+        self._core = ClientCore(
+            "share consumer",
+            bootstrap_servers=bootstrap_servers,
+            client_id=client_id,
+            request_timeout_ms=request_timeout_ms,
+            retry_backoff_ms=retry_backoff_ms,
+            retry_backoff_max_ms=retry_backoff_max_ms,
+            reconnect_backoff_ms=reconnect_backoff_ms,
+            reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+            socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            connections_max_idle_ms=connections_max_idle_ms,
+            metadata_max_age_ms=metadata_max_age_ms,
+            wire_protocol=wire_protocol,
+            rng=rng,
+            clock=clock,
+            security_protocol=security_protocol,
+            ssl_context=ssl_context,
+            sasl_mechanism=sasl_mechanism,
+            sasl_plain_username=sasl_plain_username,
+            sasl_plain_password=sasl_plain_password,
+            sasl_oauth_token_provider=sasl_oauth_token_provider,
+        )
+        self._settings = self._core.settings
         one_of("share_acknowledgement_mode", share_acknowledgement_mode, ("implicit", "explicit"))
         one_of("share_acquire_mode", share_acquire_mode, tuple(_MODES))
         short_text("group_id", group_id, 32_767)
@@ -140,29 +163,6 @@ class ShareConsumer:
         self._topics = tuple([name for each in topics for name in names("topics", each)])
         if not self._topics:
             raise ConfigError("topics", topics, "must name at least one topic")
-        self._addresses = addresses(bootstrap_servers, security_protocol)
-        at_least("retry_backoff_ms", retry_backoff_ms, 0)
-        security = checked_security(
-            security_protocol=security_protocol,
-            ssl_context=ssl_context,
-            sasl_mechanism=sasl_mechanism,
-            user=sasl_plain_username,
-            password=sasl_plain_password,
-            token_provider=sasl_oauth_token_provider,
-        )
-        self._settings = cluster_settings(
-            client_id="duolog-share-consumer" if client_id is None else client_id,
-            request_timeout_ms=request_timeout_ms,
-            retry_backoff_ms=retry_backoff_ms,
-            retry_backoff_max_ms=1000,
-            metadata_max_age_ms=300_000,
-            socket_connection_setup_timeout_ms=10_000,
-            reconnect_backoff_ms=50,
-            reconnect_backoff_max_ms=1000,
-            security=security,
-            wire_protocol=wire_protocol,
-            connections_max_idle_ms=connections_max_idle_ms,
-        )
         self._limits = FetchLimits(
             max_wait_ms=fetch_max_wait_ms,
             min_bytes=1,
@@ -173,7 +173,7 @@ class ShareConsumer:
         )
         self._result_bytes = max_result_bytes(fetch_max_bytes)
         self._is_explicit = share_acknowledgement_mode == "explicit"
-        self._group_id, self._rng, self._clock = group_id, rng, clock or SystemClock()
+        self._group_id, self._clock = group_id, self._core.clock
         self._assigned: list[PartitionId] = []
         self._topic_names: dict[str, str] = {}
         self._sessions: dict[int, ShareSession] = {}
@@ -187,7 +187,6 @@ class ShareConsumer:
         self._problem: Error | None = None
         self._changed = asyncio.Event()
         self._has_errors = False
-        self._life = ClientLifecycle("share consumer")
 
     async def start(self, timeout: float | None = None) -> None:
         """Join the group. `timeout` is in seconds; the default is `request_timeout_ms`.
@@ -195,34 +194,21 @@ class ShareConsumer:
         A new group with the default settings gets the records that are written from now on.
         Raises TransportError, and BrokerError if the group does not accept this consumer.
         """
-        self._life.on_start()
+        cluster = self._cluster = self._core.open(ALL_APIS, self._changed.set)
         self._epoch = share.FIRST_EPOCH
         self._heartbeats: asyncio.Task[None] | None = None
-        rng = random_source(self._rng)  # not before a fork, or two members would have one id
-        self._names = self._group_id, f"{rng.getrandbits(128):032x}"
-        cluster = self._cluster = ClusterClient(
-            self._addresses,
-            self._settings,
-            owner="share consumer",
-            allow_auto_topic_creation=False,
-            clock=self._clock,
-            rng=rng,
-            on_change=self._changed.set,
-            apis=ALL_APIS,
-        )
+        self._names = self._group_id, f"{self._core.rng.getrandbits(128):032x}"
+        self._sessions, self._fetching = {}, set()  # those of a start that has failed
         self._coordinators = Coordinators(cluster, Purpose.GROUP)
-        timeout_ms = request_ms(timeout, self._settings.request_timeout_ms)
-        try:
-            await cluster.start(timeout)
+
+        async def join() -> None:
+            timeout_ms = request_ms(timeout, self._settings.request_timeout_ms)
             await cluster.until_topics(self._topics, timeout_ms)
             interval_ms = await self._heartbeat(timeout_ms)
             self._heartbeats = cluster.tasks.spawn("heartbeats", self._keep_member(interval_ms))
             await self._open_sessions()
-        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
-            self._life.on_start_failed()
-            await cluster.stop()
-            self._sessions, self._fetching = {}, set()
-            raise
+
+        await self._core.connect(timeout, join=join, stop=self.stop)
 
     async def _open_sessions(self) -> None:
         """Fetch no records, which makes the leaders choose the start of a new group."""
@@ -240,27 +226,23 @@ class ShareConsumer:
 
         This method accepts no records, also in the implicit mode: call `commit` before it.
         """
-        if not self._life.is_running:
-            return
-        self._life.on_stop()
+        await self._core.stop(self._leave)
+
+    async def _leave(self) -> None:
         self._changed.set()
-        try:
-            if self._heartbeats is None:  # `start` has not joined the group yet
-                return
-            self._heartbeats.cancel()
-            with contextlib.suppress(Error, TimeoutError):
-                async with asyncio.timeout(LEAVE_SECONDS):
-                    sessions = [*self._sessions.values()]
-                    await asyncio.gather(*[self._confirm(each, closes=True) for each in sessions])
-                    self._epoch = share.FINAL_EPOCH
-                    await self._heartbeat(self._settings.request_timeout_ms)
-        finally:
-            self._life.on_stopped()
-            await self._cluster.stop()
+        if self._heartbeats is None:  # `start` has not joined the group yet
+            return
+        self._heartbeats.cancel()
+        with contextlib.suppress(Error, TimeoutError):
+            async with asyncio.timeout(LEAVE_SECONDS):
+                sessions = [*self._sessions.values()]
+                await asyncio.gather(*[self._confirm(each, closes=True) for each in sessions])
+                self._epoch = share.FINAL_EPOCH
+                await self._heartbeat(self._settings.request_timeout_ms)
 
     def health(self) -> Health:
         """Return the state of this consumer, without a request."""
-        return self._cluster.health() if self._life.is_running else Health("stopped")
+        return self._cluster.health() if self._core.is_running else Health("stopped")
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -324,7 +306,7 @@ class ShareConsumer:
         "renew": restart the time of its lock, and decide later.
         """
         one_of("outcome", outcome, tuple(_OUTCOMES))
-        self._life.check()
+        self._core.check()
         key = record[:3]
         if not self._is_explicit:
             raise IllegalOperationError('acknowledge needs share_acknowledgement_mode="explicit"')
@@ -353,7 +335,7 @@ class ShareConsumer:
         return failures
 
     def _accept_implicitly(self) -> None:
-        self._life.check()
+        self._core.check()
         self._cluster.check()
         if not self._is_explicit:
             for (_, _, offset), lock in self._held.items():
@@ -376,7 +358,7 @@ class ShareConsumer:
         if self._problem is None:
             self._changed.clear()
             await self._changed.wait()
-        self._life.check()
+        self._core.check()
         self._cluster.check()
         if self._problem is not None and not self._fetched:
             problem, self._problem = self._problem, None

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 
 import pytest
 
 import duolog
 from duolog import ConnectionClosedError
+from duolog.brokers.client_core import CONNECTION_OPTIONS
 
 from .sim_support import T0, Scene, simulated
 
@@ -96,13 +98,47 @@ async def test_only_the_first_loop_after_the_stop_of_another_task_ends_quietly(
     await assert_all_raise(consumer, [("run", print), ("__aiter__",)], "create a new one")
 
 
-@simulated(group_initial_rebalance_delay_ms=0)
-async def test_a_second_stop_returns_after_the_first(scene: Scene) -> None:
-    consumer = await scene.consumer(group_id="g")
-    first = asyncio.create_task(consumer.stop())
-    await asyncio.sleep(0)
-    await consumer.stop()
-    assert first.done()
+@pytest.mark.parametrize("kind", CALLS)
+def test_a_second_stop_returns_only_when_the_client_has_stopped(kind) -> None:
+    @simulated(group_initial_rebalance_delay_ms=0)
+    async def story(scene: Scene) -> None:
+        client = new_client(scene, kind)
+        await client.start()
+        first = asyncio.create_task(client.stop())
+        await asyncio.sleep(0)
+        await client.stop()
+        stopped_ms = scene.world.elapsed_ms
+        await first
+        assert scene.world.elapsed_ms == stopped_ms
+
+    story()
+
+
+@pytest.mark.parametrize("kind", CALLS)
+def test_a_cancelled_start_can_be_repeated_and_a_cancelled_stop_is_final(kind) -> None:
+    @simulated(group_initial_rebalance_delay_ms=0)
+    async def story(scene: Scene) -> None:
+        client = new_client(scene, kind)
+        for call in (client.start, client.stop):
+            task = asyncio.create_task(call())
+            await asyncio.sleep(0)
+            assert task.cancel()
+            await asyncio.wait([task])
+            assert client.health().state == "stopped"
+            if call == client.start:
+                await client.start()
+                assert client.health().state == "healthy"
+        await client.stop()
+        await assert_all_raise(client, [("start",), *CALLS[kind]], "create a new one")
+
+    story()
+
+
+@pytest.mark.parametrize("kind", CALLS)
+def test_each_client_has_all_connection_options_with_the_same_defaults(kind) -> None:
+    own, usual = (inspect.signature(getattr(duolog, x)).parameters for x in (kind, "Admin"))
+    for name in set(CONNECTION_OPTIONS) - {"client_id"}:
+        assert own[name].default == usual[name].default, name
 
 
 @pytest.mark.parametrize("kind", ["BlockingProducer", "BlockingConsumer", "BlockingAdmin"])
