@@ -27,4 +27,5 @@ class RecordLoop(Generic[T]):
         return self
 
     def __anext__(self) -> Awaitable[T]:
-        return self._step(self._taker.call(self._ref))
+        step = self._step  # Python has no quick way to call an attribute as if it were a method
+        return step(self._taker.call(self._ref))
