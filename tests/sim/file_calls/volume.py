@@ -79,7 +79,10 @@ def _move_until_power_loss(fault: CallFault, power_loss_step: int) -> bool:
     # The daemon uses the volume after the next start, so no power failure may undo the move.
     _start(disk)
     disk.crash(lose_unsynced=True)
-    if _files_in(disk, "/volume/kbroker") != FILES or disk.exists(SOURCE):
+
+    # A failed sync can drop the original's rename for good. It then returns beside the whole copy.
+    may_return = "sync_dir /data" in fault.failed
+    if _files_in(disk, "/volume/kbroker") != FILES or (disk.exists(SOURCE) and not may_return):
         raise Violation(f"MoveLosesNothing: after step {power_loss_step}: {disk.contents()}")
     return has_lost_power
 
