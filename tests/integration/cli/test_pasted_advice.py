@@ -125,6 +125,14 @@ async def test_a_target_that_would_lose_the_copies(user):
     assert await user.values("u") == ["a", "b" * 2000]
 
 
+async def test_an_export_with_more_partitions_than_its_topic(user):
+    await user.start()
+    (file := user.shell.scratch / "saved.jsonl").write_text('{"value":"b","partition":2}')
+    await user.paste("topic alter -p", await user.types(f"produce t -J {file}", code=1))
+    await user.types(f"produce t -J {file}")
+    assert sorted(await user.values()) == ["a", "b"]
+
+
 async def test_unsafe_offsets_and_a_forgotten_throttle(user):
     await user.start((0, 1), brokers=2, broker_settings={"offsets_topic_replication_factor": 1})
     await user.types("group reset-offsets g t --to-latest --execute")
