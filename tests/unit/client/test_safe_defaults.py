@@ -224,6 +224,14 @@ async def test_the_next_loop_gets_the_record_again_unless_the_program_seeks(addr
         assert [await first(without_group), await first(without_group)] == [0, 1]
 
 
+async def test_a_loop_in_a_generator_continues_if_each_step_has_its_own_task(address):
+    async with Consumer("t", group_id="g", **address) as consumer:
+        offsets = (record.offset async for record in consumer)
+        assert [await asyncio.ensure_future(anext(offsets)) for _ in range(3)] == [0, 1, 2]
+        await offsets.aclose()
+    assert await committed(address) == 2
+
+
 async def test_a_bare_anext_is_finished_by_the_end_of_the_block(address):
     async with Consumer("t", group_id="g", **address) as consumer:
         await anext(consumer)
