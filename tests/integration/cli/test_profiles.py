@@ -10,6 +10,7 @@ from duolog import ConfigError
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli import zk
 from duolog_cluster.cli.admin import cluster, schema
+from duolog_cluster.cli.common.cluster_choice import ClusterSource
 from duolog_cluster.cli.common.times import time_ms, time_text
 from duolog_cluster.cli.records import consume
 
@@ -92,6 +93,16 @@ def test_two_variables_must_name_one_cluster(monkeypatch):
     with pytest.raises(ConfigError, match="not the cluster of DUOLOG_BOOTSTRAP_SERVERS: unset one"):
         target()
     assert target("--profile", "test") == ("test:1", None)
+
+
+def test_another_chroot_is_another_cluster():
+    def source(address):
+        return ClusterSource("", {"zookeeper": address})
+
+    assert source("a:1,b:1/shop").is_same_cluster(source("A:1/shop/"))
+    assert source("a:1/").is_same_cluster(source("a:1"))
+    for other in "a:1", "a:1/Shop", "a:1/shop/test":
+        assert source("a:1,b:1/shop").differences(source(other)) == ["zookeeper"]
 
 
 def test_an_empty_name_selects_no_default(monkeypatch):

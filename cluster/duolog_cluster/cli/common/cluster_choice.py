@@ -215,11 +215,12 @@ def _take_login(given: dict[str, Any], login: Mapping[str, str], main: str) -> N
 
 
 def _servers(addresses: str) -> set[str]:
-    """Return each HOST:PORT of a list or a URL, in a form that can be compared."""
+    """Return each HOST:PORT of a list or a URL, with the chroot, in a form that can be compared."""
+    chroot = "" if "://" in addresses else addresses.partition("/")[2].strip().strip("/")
     servers = set()
     for address in addresses.lower().split(","):
         server = address.strip().rpartition("://")[2].rpartition("@")[2].partition("/")[0]
-        servers.add(re.sub(r"^(localhost|\[::1\]):", "127.0.0.1:", server))
+        servers.add(re.sub(r"^(localhost|\[::1\]):", "127.0.0.1:", server) + "/" + chroot)
     return servers
 
 
