@@ -1,7 +1,7 @@
 """Keeps the failures of records until the program has seen them, or a call has raised them.
 
 A failure is seen once the program awaits the record's future, or asks it for its result or its
-exception. A program that cancels a future has said that it doesn't want the result.
+exception. A cancelled future, as after the timeout of `wait_for`, can't report anything.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+from weakref import WeakSet
 
 from duolog_protocol.errors import Error
 
@@ -21,6 +22,13 @@ def _reference_count(futures: list[Any], index: int) -> int:
 
 
 _DROPPED_COUNT: Final = _reference_count([object()], 0)
+given_up: Final = WeakSet[Any]()
+"""Cancelled futures of `send_and_wait`, which has raised for their records itself."""
+
+
+def is_dropped(future: Any) -> bool:
+    """Return whether this entry of a batch's futures can't report a failure."""
+    return future is None or (future.cancelled() and future not in given_up)
 
 
 class UnseenFailures:

@@ -70,11 +70,27 @@ async def test_flush_raises_once_for_the_dropped_futures(address, form):
         await producer.flush()
 
 
+async def test_a_timeout_that_cancels_the_futures_hides_no_failure(address):
+    with pytest.raises(InvalidRecordError, match="3 records have failed"):
+        async with Producer(**address, linger_ms=60_000) as producer:
+            futures = [await producer.send("keyed", b"") for _ in range(3)]
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(asyncio.gather(*futures), 0)
+
+
+async def test_a_cancelled_send_and_wait_is_not_reported_again(address):
+    async with Producer(**address) as producer:
+        await producer.send_and_wait("keyed", b"", b"key")
+        sending = asyncio.create_task(producer.send_and_wait("keyed", b""))
+        await asyncio.sleep(0)
+        sending.cancel()
+    assert producer.metrics().records_failed == 1
+
+
 async def test_the_stop_raises_for_the_kept_futures_that_nobody_has_seen(address):
     with pytest.raises(InvalidRecordError, match="2 records have failed"):
         async with Producer(**address) as producer:
-            seen, cancelled, *_kept = [await producer.send("keyed", b"") for _ in range(4)]
-            cancelled.cancel()
+            seen, *_kept = [await producer.send("keyed", b"") for _ in range(3)]
             await producer.flush()
             assert isinstance(seen.exception(), InvalidRecordError)
     await producer.stop()
@@ -230,6 +246,37 @@ async def test_a_loop_in_a_generator_continues_if_each_step_has_its_own_task(add
         assert [await asyncio.ensure_future(anext(offsets)) for _ in range(3)] == [0, 1, 2]
         await offsets.aclose()
     assert await committed(address) == 2
+
+
+@pytest.mark.parametrize(("group", "expected"), [("g", [0, 1, 2]), ("other", [0, 0, 0])])
+async def test_the_offsets_of_a_transaction_finish_a_left_loop(address, group, expected):
+    offsets = []
+    async with (
+        Consumer("t", group_id="g", enable_auto_commit=False, **address) as consumer,
+        Producer(transactional_id="x", **address) as producer,
+    ):
+        for _ in range(3):
+            async for record in consumer:
+                offsets.append(record.offset)
+                break
+            async with producer.transaction():
+                await producer.send_offsets_to_transaction({FIRST: offsets[-1] + 1}, group)
+    assert offsets == expected
+
+
+async def test_the_offsets_of_a_blocking_transaction_finish_a_left_loop(address):
+    def program():
+        with (
+            BlockingConsumer("t", group_id="g", enable_auto_commit=False, **address) as consumer,
+            BlockingProducer(transactional_id="x", **address) as producer,
+        ):
+            for _ in range(3):
+                offset = next(iter(consumer)).offset
+                with producer.transaction():
+                    producer.send_offsets_to_transaction({FIRST: offset + 1}, "g")
+        return offset
+
+    assert await asyncio.to_thread(program) == 2
 
 
 async def test_a_bare_anext_is_finished_by_the_end_of_the_block(address):
