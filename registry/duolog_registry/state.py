@@ -19,6 +19,7 @@ Record = tuple[Json, Json | None]
 HIGHEST_ID: Final = "__highest_id"
 """Subject of a NOOP record that keeps the highest id when compaction removes its schema."""
 MAX_NUMBER: Final = 2**31 - 1
+_IDS_PER_LOSS: Final = 1_000_000
 DEFAULT_CONTEXT: Final = ":.:"
 LEVELS: Final = (
     "NONE",
@@ -41,6 +42,12 @@ def schema_key(entry: Json) -> Json:
 def subject_key(kind: str, subject: str | None) -> Json:
     """Return the key of another record. The subject None means the whole registry."""
     return {"keytype": kind, "subject": subject, "magic": 0}
+
+
+def identity_of(key: Json) -> tuple[str, str, str]:
+    """Return what a key means, however it is spelt."""
+    subject = str(key.get("subject") or "").removeprefix(DEFAULT_CONTEXT)
+    return str(key["keytype"]), subject, str(key.get("version"))
 
 
 def guid_of(entry: Json) -> str:
@@ -142,6 +149,11 @@ class State:
             self.subjects.setdefault(subject, {})[version] = entry
             self.uses.setdefault(entry["id"], {})[subject, version] = entry
             self.ids[guid_of(entry)] = entry["id"]
+
+    def skip_lost_ids(self, losses_count: int) -> None:
+        """Continue above the ids of records that the topic has lost, since data may have them."""
+        steps_count = max(self.highest_id // _IDS_PER_LOSS + 1, losses_count)
+        self.highest_id = min(steps_count * _IDS_PER_LOSS, MAX_NUMBER)
 
     def highest_id_record(self) -> Record:
         """Return the record that must accompany the removal or replacement of a version."""

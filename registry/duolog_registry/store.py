@@ -25,12 +25,13 @@ from duolog_protocol.batches.batch_headers import iter_headers, read_header
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest
+from duolog_protocol.broker.offset_gaps import CEILING_STEP, is_gap
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import RealClock
 
 from .errors import Code, RegistryError
 from .schemas import Json
-from .state import Record, State
+from .state import Record, State, identity_of
 
 T = TypeVar("T")
 TOPIC: Final = "_schemas"
@@ -64,6 +65,8 @@ class Store:
         self._offset = 0
         self._producer_id, self._sequence = _FIRST_PRODUCER_ID, 0
         self._is_prepared = False
+        self._spellings: dict[tuple[str, str, str], set[bytes]] = {}
+        """The stored keys of each identity. Each needs a tombstone: compaction compares bytes."""
         self._awaited: dict[int, int | None] = {}
         """Offset of the write in progress -> CRC of the batch that was read there."""
 
@@ -112,9 +115,15 @@ class Store:
             )
             for each in records:
                 try:
-                    self.state.replay(json.loads(each.key), json.loads(each.value or "null"))
+                    key = json.loads(each.key)
+                    self.state.replay(key, json.loads(each.value or "null"))
+                    if each.value:
+                        self._spellings.setdefault(identity_of(key), set()).add(each.key)
                 except (LookupError, TypeError, ValueError, RecursionError) as error:
                     logging.warning("skipped offset %d of %s: %r", each.offset, TOPIC, error)
+            if is_gap(header):
+                logging.warning("%s may have lost schemas, so new ones get higher ids", TOPIC)
+                self.state.skip_lost_ids(header.next_offset // CEILING_STEP)
             if header.base_offset in self._awaited:
                 self._awaited[header.base_offset] = header.crc
             self._offset = header.next_offset
@@ -148,7 +157,9 @@ class Store:
         builder, offset = BatchBuilder(), self._offset
         for key, value in records:
             data = None if value is None else _encoded(value)
-            builder.append(RealClock().wall_ms(), _encoded(key), data)
+            others = self._spellings.get(identity_of(key), ()) if value is None else ()
+            for spelling in sorted({_encoded(key), *others}):
+                builder.append(RealClock().wall_ms(), spelling, data)
         batch = builder.build(
             producer_id=self._producer_id, producer_epoch=0, base_sequence=self._sequence
         )

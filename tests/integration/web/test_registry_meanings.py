@@ -1,12 +1,14 @@
 """An id has one meaning, and requests have the effects that they have in Confluent's registry."""
 
 import json
+import shutil
 
 import pytest
 
 from duolog import BlockingAdmin, BlockingProducer, NewTopic
 from duolog_cluster.testing import BlockingCluster
 from duolog_registry.state import State
+from tests.harness.waits import poll
 from tests.harness.web_client import Http, record
 
 A, B = record(a=("int", 0)), record(a=("int", 0), b=("int", 0))
@@ -32,7 +34,7 @@ COPIED = [
 
 
 @pytest.fixture(scope="module")
-def http():
+def cluster():
     with BlockingCluster() as cluster:
         settings = cluster.client_settings()
         with BlockingAdmin(**settings) as admin, BlockingProducer(**settings) as producer:
@@ -41,7 +43,37 @@ def http():
             for key, value in COPIED:
                 data, key_data = json.dumps(value).encode(), json.dumps(key).encode()
                 producer.send_and_wait("_schemas", data, key_data)
-        yield Http(cluster.schema_registry_url)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def http(cluster):
+    return Http(cluster.schema_registry_url)
+
+
+def test_a_deletion_also_reaches_the_key_that_another_registry_has_spelt(cluster, http):
+    key, value = stored("spelt", 4, '"double"')
+    with BlockingProducer(**cluster.client_settings()) as producer:
+        producer.send_and_wait("_schemas", json.dumps(value).encode(), json.dumps(key).encode())
+    for query in ("", "?permanent=true"):
+        http.delete(f"/subjects/spelt{query}")
+    compacted = {each.key: each.value for each in cluster.records("_schemas")}
+    kept = [key for key, value in compacted.items() if value and b"spelt" in key]
+    assert [json.loads(key)["keytype"] for key in kept] == ["DELETE_SUBJECT"]
+
+
+@pytest.mark.slow
+def test_the_ids_of_a_lost_volume_are_not_given_again(tmp_path):
+    with BlockingCluster(data=str(tmp_path)) as cluster:
+        http, (broker,) = Http(cluster.schema_registry_url), cluster.brokers
+        ids = [http.register("first", A)["id"]]
+        for schema in B, '"int"':
+            cluster.kill(broker)
+            shutil.rmtree(tmp_path / broker.name)
+            cluster.restart(broker)
+            poll(lambda: http.get("/subjects") == [], 60)
+            ids.append(http.register("later", schema)["id"])
+        assert ids == [1, 1_000_001, 2_000_001]
 
 
 def test_the_ids_of_a_context_are_neither_served_nor_given_away(http):
