@@ -45,6 +45,19 @@ async def test_a_repetition_copies_only_what_is_new_whatever_the_filter(duolog):
     assert await duolog("topic", "copy", "t", "u") == "created u\ncopied 4 records\n"
 
 
+async def test_a_repetition_names_what_the_source_has_deleted_meanwhile(duolog):
+    await duolog("topic", "create", "t", "-p", "1")
+    await duolog("produce", "t", given=lines("a", "b"))
+    await duolog("topic", "copy", "t", "u")
+    await duolog("produce", "t", given=lines("c", "d", "e"))
+    async with Admin(**duolog.cluster.client_settings()) as admin:
+        await admin.delete_records({TopicPartition("t", 0): 2})
+        assert not (await duolog.try_("topic", "copy", "t", "u", "--dry-run")).errors
+        await admin.delete_records({TopicPartition("t", 0): 4})
+    done = await duolog.try_("topic", "copy", "t", "u")
+    assert done.out == "copied 1 record\n" and "t-0 has deleted the offsets 2 to 3" in done.errors
+
+
 async def test_an_open_transaction_neither_counts_nor_hides_later_receipts(duolog):
     await duolog("topic", "create", "t", "-p", "1")
     await duolog("produce", "t", given=lines("a"))

@@ -197,6 +197,8 @@ class _CopyRun:
 
         await planner.start()
         await self._find_target(is_elsewhere=is_elsewhere)
+        for gap in await planner.gaps(self._records.admin):
+            warn(gap)
         scan = await self._records.read("checking", add)
         self._records.say_notes()
         self._plan = await planner.plan(scan.codecs)

@@ -289,12 +289,13 @@ def _missing_keys(case: _Case) -> _Texts:
     keyless_count = copies.keyless_count
     if not (target.is_compacted and keyless_count):
         return None
+    how = "" if case.source is target else " with `--filter \"type(key) != 'null'\"`"
     return (
         (
             f"{target.name} is compacted, and will reject {counted(keyless_count, 'record')} "
             "without a key."
         ),
-        "Give them keys, or leave them out with `--filter \"type(key) != 'null'\"`.",
+        f"Give them keys, or leave them out{how}.",
     )
 
 

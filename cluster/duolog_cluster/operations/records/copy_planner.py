@@ -105,6 +105,21 @@ class CopyPlanner:
         with needing_receipts():
             self._receipts = await read_receipts(self.admin, self._id_of(self.source))
 
+    async def gaps(self, source_admin: Brokers) -> list[str]:
+        """Describe what the source has deleted behind the last copied records. Raises Error."""
+        target = self.targets.get(self.options.target or "")
+        if self._receipts is None or target is None:
+            return []
+        ends = self._receipts.ends(target.facts.topic_id)
+        partitions = [TopicPartition(self.source.name, number) for number in ends]
+        starts = await offsets_at(source_admin, partitions, OffsetSpec.EARLIEST) if ends else {}
+        return [
+            f"{tp.topic}-{tp.partition} has deleted the offsets {ends[tp.partition]} to "
+            f"{start - 1}, so {target.facts.name} lacks any records that they had"
+            for tp, start in starts.items()
+            if start > ends[tp.partition]
+        ]
+
     def _id_of(self, topic: TopicFacts) -> str:
         if not topic.topic_id:
             raise Error(f"the brokers report no id for {topic.name}, as before Kafka 2.8")

@@ -57,6 +57,14 @@ class Receipts:
         """Return whether any record of the source was copied to this target."""
         return any(block[0] == target_id for block in self._bits)
 
+    def ends(self, target_id: str) -> dict[int, int]:
+        """Return the offset after the last record that a target has of each partition."""
+        return {
+            partition: number * _BLOCK_OFFSETS + int.from_bytes(bits, "little").bit_length()
+            for (target, partition, number), bits in sorted(self._bits.items())
+            if target == target_id and any(bits)
+        }
+
     def has(self, target_id: str, record: Record, failed: FailedRecord | None = None) -> bool:
         """Return whether the target has this record, or another dead letter for `failed`."""
         number, at = divmod(record.offset, _BLOCK_OFFSETS)
