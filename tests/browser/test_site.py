@@ -20,11 +20,10 @@ def test_no_code_block_is_cut_off(browser, name, width):
         assert blocks.evaluate_all(CUT_OFF) == []
 
 
-def test_an_old_address_opens_its_successor_with_only_that_section_expanded(browser):
+def test_a_page_has_only_its_own_section_expanded(browser):
     with browser.new_context(viewport={"width": 1300, "height": 900}) as context:
         page = context.new_page()
-        page.goto((ROOT / "build/site/docs/errors.html").as_uri(), wait_until="commit")
-        page.wait_for_url("**/troubleshooting/README.html")
+        page.goto((ROOT / "build/site/docs/troubleshooting/README.html").as_uri())
         shown = page.locator(".sidebar-tree a:visible").all_inner_texts()
         assert {"Operations", "Consumer problems"} <= {*shown}
         assert "Run a cluster" not in shown

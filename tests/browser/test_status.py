@@ -63,7 +63,7 @@ def test_the_overview_counts_the_groups_with_a_warning(page, cluster):
     shows(page, "Out of range")
 
 
-def test_a_resend_shows_its_count_and_its_warnings_first(page):
+def test_a_resend_shows_its_count_and_its_warnings_first(page, cluster):
     page.goto("/topic?name=dead")
     for again, text in (
         (False, "This sends up to 1 record"),
@@ -81,6 +81,7 @@ def test_a_resend_shows_its_count_and_its_warnings_first(page):
             shows(page, "Sent 0 records. Skipped 1 record already sent.", "#toasts")
         expect(page.locator(DIALOG)).to_have_count(0)
 
+    cluster.produce("t", "earlier")
     press(page, "Resend")
     page.get_by_label("To topic").fill("t")
     press(page, "Send all")

@@ -225,4 +225,4 @@ async def test_a_member_gets_its_items_and_leaves(ensemble, tmp_path, seed):
 @SEEDS
 async def test_a_watch_reports_a_change_or_a_gap(ensemble, tmp_path, seed):
     example = await run_recipe(ensemble, tmp_path, "following", seed)
-    assert example.lines[-2].startswith(("CHANGED /config/rate", "COMPACTED"))
+    assert example.lines[-2].startswith(("CHANGED /shop/rate", "COMPACTED"))

@@ -86,9 +86,9 @@ class ShareWorld(RequestWorld):
 
         def checked_put(progress: GroupProgress, topic_id: str, number: int, state: Any) -> None:
             old = progress.state_of(topic_id, number).progress
-            lost = _finished(old) - _finished(state.progress)
+            lost = _lost(old, state.progress)
             if lost and progress._group_id != UNSYNCED:
-                violation = Violation(f"Monotonic: partition {number} loses {sorted(lost)}")
+                violation = Violation(f"Monotonic: partition {number} loses {lost}")
                 self.world.home.process.post(self.fail, violation)
             put(progress, topic_id, number, state)
 
@@ -301,9 +301,21 @@ class ShareWorld(RequestWorld):
             worker.resume()
 
 
-def _finished(progress: ShareProgress) -> set[int]:
-    offset, found = progress.start_offset, set(range(progress.start_offset))
+def _runs(progress: ShareProgress, *, are_done: bool) -> list[range]:
+    """Return the finished offsets, or the others. A gap is too long for a set."""
+    offset = progress.start_offset
+    runs = [(range(offset), True)]
     for length, _, is_done in progress.ranges:
-        found.update(range(offset, offset + length * is_done))
+        runs.append((range(offset, offset + length), is_done))
         offset += length
-    return found
+    runs.append((range(offset, 1 << 62), False))
+    return [run for run, is_done in runs if is_done == are_done]
+
+
+def _lost(old: ShareProgress, new: ShareProgress) -> list[range]:
+    return [
+        common
+        for done in _runs(old, are_done=True)
+        for undone in _runs(new, are_done=False)
+        if (common := range(max(done.start, undone.start), min(done.stop, undone.stop)))
+    ]

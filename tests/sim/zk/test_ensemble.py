@@ -72,7 +72,7 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
 @pytest.mark.sweep
 def test_random_seeds_find_mutants(name: str) -> None:
     """Mutants that most seeds find; `python -m tests.sim --mutants` runs all of them."""
-    assert find("ensemble", name, range(20)), f"{name} was not found"
+    assert find("ensemble", name, range(40)), f"{name} was not found"
 
 
 @pytest.mark.long

@@ -33,19 +33,20 @@ from duolog_runtime.connection import ServerLink
 class Call:
     """A request that a broker has received."""
 
-    def __init__(self, node: FakeBroker, link: ServerLink, api: AnyApi, request: Any, id_: int):
+    def __init__(self, node: FakeBroker, link: ServerLink, api: AnyApi, request: Any, header: Any):
         self.node = node
         self.link = link
         self.api = api
         self.request = request
-        self._id = id_
+        self._header = header
 
     def reply(self, message: Any) -> None:
-        self.link.write(self.api.encode_response(self._id, 0, message, 0))
+        number, version = self._header.correlation_id, self._header.api_version
+        self.link.write(self.api.encode_response(number, 0, message, version))
 
     def refuse(self, code: int, text: str = "") -> None:
         """Send an error response for the whole request."""
-        self.link.write(encode_error(self._id, code, 0, text))
+        self.link.write(encode_error(self._header.correlation_id, code, 0, text))
 
     def refuse_partitions(self, code: int) -> None:
         """Respond with the same error for each partition of a produce request. Nothing is
@@ -207,7 +208,7 @@ class FakeBroker:
             header = read_request(frame)
             api = m.BROKER_APIS[header.api_key]
             request = read_message(api, header, frame)
-            call = Call(self, link, api, request, header.correlation_id)
+            call = Call(self, link, api, request, header)
             self.cluster.calls.append(call)
             if self.cluster.script is None or not self.cluster.script(call):
                 self.serve(call)
