@@ -18,4 +18,4 @@ def test_each_filter_finds_its_record():
     assert len(filters) == len(values)
     for n, condition in enumerate(filters):
         found, _ = evaluate(condition, check(condition, "offset"), records, 9)
-        assert list(filter(None, found)) == [[str(n)]], condition
+        assert list(filter(None, found)) == [([str(n)], [0])], condition  # column 0 is a number
