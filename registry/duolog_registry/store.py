@@ -108,6 +108,9 @@ class Store:
         for position, header in iter_headers(data):
             if header.next_offset <= self._offset:
                 continue  # a concurrent call has replayed it
+            if is_gap(header) and header.base_offset < self._offset:
+                self._reset(self._topic_id)  # the state has records that the topic has lost
+                return
             records = (
                 []
                 if header.is_control

@@ -64,14 +64,14 @@ def test_a_deletion_also_reaches_the_key_that_another_registry_has_spelt(cluster
 
 @pytest.mark.slow
 def test_the_ids_of_a_lost_volume_are_not_given_again(tmp_path):
-    with BlockingCluster(data=str(tmp_path)) as cluster:
+    with BlockingCluster(data=str(tmp_path), broker_settings={"broker_id": 1}) as cluster:
         http, (broker,) = Http(cluster.schema_registry_url), cluster.brokers
         ids = [http.register("first", A)["id"]]
         for schema in B, '"int"':
             cluster.kill(broker)
             shutil.rmtree(tmp_path / broker.name)
             cluster.restart(broker)
-            poll(lambda: http.get("/subjects") == [], 60)
+            poll(lambda: http.get("/subjects") == [], 40)
             ids.append(http.register("later", schema)["id"])
         assert ids == [1, 1_000_001, 2_000_001]
 
