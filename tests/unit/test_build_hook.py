@@ -12,6 +12,7 @@ import tomllib
 from pathlib import Path
 from unittest.mock import Mock
 
+import fastcrc
 import msgpack
 import pytest
 
@@ -59,8 +60,9 @@ def test_the_wheel_of_the_client_works_in_its_own_folder(tmp_path):
     names = {path.name for path in site.iterdir()}
     assert names == {"_duolog_client", "duolog_client.pth", f"duolog_client-{VERSION}.dist-info"}
 
-    # With -S, Python finds neither the checkout nor any library but msgpack.
-    shutil.copytree(Path(msgpack.__file__).parent, site / "msgpack")
+    # With -S, Python finds neither the checkout nor any library but these.
+    for library in fastcrc, msgpack:
+        shutil.copytree(Path(library.__file__).parent, site / library.__name__)
     program = "import site; site.addsitedir('site'); from duolog import *; print(Producer.__name__)"
     printed = subprocess.check_output([sys.executable, "-ISc", program], cwd=tmp_path, text=True)
     assert printed == "Producer\n"

@@ -41,7 +41,8 @@ COMMANDS = """
     | fault findings | fault evict NAME --member noNAME | fault evict NAME
 """
 WITH_VALUES = (
-    "consume t -e -f %k%h%s | consume t -e -J | zk get /a | fault znode /a"
+    "consume t -e -f %k%h%s --isolation-level read_uncommitted | zk get /a | fault znode /a"
+    " | consume t -e -J --isolation-level read_uncommitted"
     " | kafka-console-consumer --topic t --partition 0 --from-beginning --max-messages 1"
 )
 """These keep the tabs and line feeds of values."""

@@ -206,6 +206,8 @@ def test_serializers_and_commands_read_each_other(duolog_module_cluster, kind, t
         data = writer()(value, context)
         assert main(["produce", *options, *more, str(tmp_path / "in")]) == 1
         assert re.search("in:3: .*field", capsys.readouterr().err)
+        (tmp_path / "in").write_text('{"field": "größe"}\r\n\r\n', "utf-8-sig")
+        assert main(["produce", *options, *more, str(tmp_path / "in")]) == 0
         with Producer({"bootstrap.servers": servers}) as producer:
             producer.produce(kind, data)
             headers, conf = [], {"schema.id.serializer": in_header}

@@ -390,10 +390,10 @@ async def test_no_path_reports_success_before_the_client_port_is_open(tmp_path, 
 @pytest.mark.slow
 async def test_http_requests_are_limited(server: Daemon) -> None:
     port = server.announced["http_port"]
-    for sent in (b"GET /" + b"a" * (4 * MAX_HEAD_BYTES), b"\0" * (4 * MAX_HEAD_BYTES)):
+    for start, filler, status in (b"GET /", b"a", b" 431 "), (b"", b"\0", b" 400 "):
         reader, writer = await asyncio.open_connection(server.host, port)
-        writer.write(sent)
-        assert b" 431 " in await reader.read()
+        writer.write(start + filler * (4 * MAX_HEAD_BYTES))
+        assert status in await reader.read()
         writer.close()
     assert (await http(server, "/metrics", "BREW"))[0] == 405
     headers = "X-Forwarded-For: 127.0.0.1\r\nContent-Length: 999999999\r\n"

@@ -115,6 +115,9 @@ async def test_a_member_does_not_start_as_a_standalone_server(tmp_path: Path) ->
 async def test_a_new_member_does_not_start_as_a_standalone_server(tmp_path: Path) -> None:
     """The third member has never started, but the log already lists all three."""
     ensemble = ZkEnsemble(str(tmp_path))
+    for directory in map(Path, ensemble.directories[:2]):  # or they would wait for the third
+        directory.mkdir(exist_ok=True)
+        (directory / "initialize").touch()
     async with asyncio.timeout(SECONDS):
         try:
             await asyncio.gather(*(each.start() for each in ensemble.servers[:2]))

@@ -509,9 +509,10 @@ async def test_each_kind_of_callback_is_run_or_reported(cluster, caplog):
             task = asyncio.create_task(outcome_of(partial(trigger, program, case, functions[kind])))
 
             def is_noticed(task=task, has_run=has_run):
-                is_refused = task.done() and isinstance(
-                    task.result(), AttributeError | TypeError | duolog.ConfigError
-                )
+                result = task.result() if task.done() else None
+                is_refused = isinstance(result, AttributeError | TypeError | duolog.ConfigError)
+                if isinstance(result, duolog.IllegalOperationError):
+                    is_refused = "deserializer" in str(result)
                 return has_run.is_set() or is_refused or warnings_of(caplog)
 
             try:
