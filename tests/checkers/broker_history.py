@@ -145,7 +145,8 @@ def check(history: History) -> list[str]:
 
 def _check_log(log: LogRead) -> Iterator[str]:
     offsets = [each.offset for each in log.stored]
-    if offsets != list(range(log.start, log.end)):
+    expected = range(log.start, log.end)  # after a loss, this is too long for a list
+    if len(offsets) != len(expected) or offsets != list(expected):
         yield f"the offsets {log.start} to {log.end} are not complete"
     at = {each.offset: (each.producer, each.number) for each in log.stored}
     known = set()
