@@ -6,6 +6,7 @@ import pytest
 
 from duolog import TopicPartition
 from duolog_cluster.operations.throttles import set_throttle
+from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.errors import ConfigError
 from kbroker.controller.cleanup_rules import PAUSED
 
@@ -140,7 +141,8 @@ def test_a_running_broker_notices_a_removed_segment(replicas, base, count):
         await story.world.sleep(2)
         assert ("the file is missing" in await story.health()) == (replicas != ALL)
         assert story.marks["replica_repaired"] == (replicas == ALL)
-        assert ((await story.outcome())[0], await story.next_offset()) == (count, 12)
+        end = 12 if replicas == ALL else CEILING_STEP
+        assert ((await story.outcome())[0], await story.next_offset()) == (count, end)
 
     story.tell(history)
 
@@ -161,7 +163,7 @@ def test_health_names_a_forgotten_throttle_and_an_empty_volume():
         story.cluster.replace_disk(story.brokers[1])
         await story.start_all()
         assert "has lost records of orders-0: its directory /data" in await story.health()
-        assert await story.next_offset() == 7
+        assert await story.next_offset() == CEILING_STEP
 
     story.tell(history)
 
