@@ -26,6 +26,7 @@ from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.broker.share_messages import ShareProgress
 from kbroker.groups.shares.progress import GroupProgress
 from kbroker.server.coordinators.share_fetches import DelayedShareFetch
+from kbroker.storage.repair.lost_offsets import LostOffsets
 from tests.checkers.share_ledger import ShareLedger
 from tests.sim.violation import Violation
 
@@ -143,8 +144,11 @@ class ShareWorld(RequestWorld):
 
         self.note("tail lost", broker.name)
         self.cluster.lose_power(broker, lose_unsynced=True)
-        await self._restart(broker)
-        await self._write_and_finish("new")
+        with contextlib.ExitStack() as stack:
+            if self.rng.random() < 0.5:  # reuse offsets, as replicas do that all lose their tails
+                stack.enter_context(mock.patch.object(LostOffsets, "add_doubt"))
+            await self._restart(broker)
+            await self._write_and_finish("new")
 
     async def _write_and_finish(self, name: str) -> None:
         values = [f"{name} {number}".encode() for number in range(self.rng.randint(1, 5))]
