@@ -18,6 +18,8 @@ from typing import Final
 
 from duolog_runtime.files import Files
 
+MOVED: Final = ".moved-"
+"""Follows the name of an original whose data has moved."""
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -63,9 +65,10 @@ class VolumeMove:
         self.lock_path = f"{volume}/.copy-of-{daemon}.lock"
         """This file stays, and so shows that some server has moved here."""
 
-    def copy_and_commit(self, source: str, set_aside: str) -> None:
-        """Do steps 1 to 3. Raises OSError, DirectoryLockedError; `source` is then still valid."""
+    def run(self, source: str, time: str) -> str:
+        """Do all steps. Returns the original's new path. Raises OSError, DirectoryLockedError."""
         files = self._files
+        set_aside = f"{source}{MOVED}{time}"
         with ExitStack() as locks:
             # Another container may share either volume, and may have filled the target by now.
             for path in (*lock_files(files, source), self.lock_path):
@@ -82,6 +85,11 @@ class VolumeMove:
                 files.rename(source, set_aside)
                 undo.pop_all()
 
+            files.sync_dir(os.path.dirname(source))
+            files.rename(self._complete, self.target)
+            files.sync_dir(self._volume)
+        return set_aside
+
     def finish(self, sources: Sequence[str]) -> list[str]:
         """Do step 4 if it is due. Returns the copies without an original. Raises OSError."""
         files = self._files
@@ -89,9 +97,8 @@ class VolumeMove:
             return []
 
         if files.exists(self._complete) and not has_data(files, self.target):
-            # The original must not come back after a power failure.
-            for parent in filter(files.exists, map(os.path.dirname, sources)):
-                files.sync_dir(parent)
+            for source in sources:
+                self._confirm_absence(source)
             files.rename(self._complete, self.target)
 
         # An earlier start may have ended between that rename and this sync.
@@ -103,6 +110,21 @@ class VolumeMove:
         """Remove the copy of an earlier attempt, which may be out of date. Raises OSError."""
         with closing(self._files.lock(self.lock_path)):
             self._discard()
+
+    def _confirm_absence(self, source: str) -> None:
+        """Make sure that no power failure brings back an original that step 3 has renamed."""
+        files = self._files
+        parent, name = os.path.split(source)
+        siblings = files.list(parent) if files.exists(parent) else []
+        if not any(sibling.startswith(name + MOVED) for sibling in siblings):
+            return
+
+        # If an earlier start's sync failed, the kernel may have dropped the rename, and another
+        # sync would succeed without writing it. So the name is removed once more.
+        if not files.exists(source):
+            files.mkdir(source)
+        files.rmdir(source)
+        files.sync_dir(parent)
 
     def _discard(self) -> None:
         self._remove(self._partial)

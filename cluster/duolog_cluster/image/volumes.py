@@ -19,7 +19,7 @@ from duolog_runtime.files import RealFiles
 from duolog_runtime.logs import Logger
 from duolog_runtime.system.mounts import is_in_memory, is_mount_point, lifetime_of, user_id
 
-from .volume_move import Attributes, VolumeMove, has_data, lock_files
+from .volume_move import MOVED, Attributes, VolumeMove, has_data, lock_files
 
 OWN: Final = "/data"
 _APACHE: Final = ("/tmp/kafka-logs", "/tmp/kraft-combined-logs")
@@ -52,7 +52,7 @@ def locate(daemon: str) -> str:
 
     if OWN in with_data[1:] and not _is_usable(f"{OWN}/{daemon}"):
         with_data.remove(OWN)
-    elif OWN in with_data and not any(Path(OWN).glob(f"{daemon}.moved-*")):
+    elif OWN in with_data and not any(Path(OWN).glob(f"{daemon}{MOVED}*")):
         # This data has never moved, so what has moved to a shared volume is another server's.
         with_data = [x for x in with_data if not os.path.exists(_move_to(x, daemon).lock_path)]
 
@@ -81,15 +81,10 @@ def prepare(daemon: str, log: Logger) -> str:
     if directory == source and not any(_has_data(f"{volume}/{daemon}") for volume in volumes):
         target = next((volume for volume in volumes if not _obstacle(volume)), None)
         if target and _has_data(source):
-            problems = _move(daemon, source, target, log)
-            directory = source if problems else f"{target}/{daemon}"
+            directory = _move(daemon, source, target, log)
 
-    if volumes and Path(directory).is_relative_to(OWN) and not _is_given(OWN):
-        shared = "the volume has other data: give each server its own volume, or remove that data"
-        raise DataDirectoryError(
-            f"the data would be in {directory}, which `docker compose down` discards, and not in "
-            f"the volume at {volumes[0]}: {'; '.join(problems) or shared}"
-        )
+    shared = "the volume has other data: give each server its own volume, or remove that data"
+    require_volume(daemon, directory, "; ".join(problems) or shared)
 
     is_preferred = True
     for place in (*volumes, OWN):
@@ -111,20 +106,24 @@ def prepare_named(daemon: str, named: str, log: Logger, *, is_binding: bool) -> 
     """
     path = os.path.realpath(named)
     volumes = _volumes_of(daemon)
-    if not (volumes or is_mount_point(OWN)) or Path(path).is_relative_to(f"{OWN}/{daemon}"):
+    if not (volumes or is_mount_point(OWN)):
+        return named
+    if Path(path).is_relative_to(f"{OWN}/{daemon}"):
+        require_volume(daemon, path, f"remove the setting that names {named}")
         return named
 
     target = f"{path}/{daemon}"
     sources = [f"{place}/{daemon}" for place in (*volumes, OWN) if place != path]
     _finish_move(daemon, path, sources, log)
     found = target if _has_data(target) else locate(daemon)
-    has_volume = any(is_mount_point(str(x)) for x in (Path(path), *Path(path).parents[:-1]))
+    has_volume = bool(_volume_around(path)) and not _misses_given_volume(daemon, path)
 
     # The named directory has the data, or is the only place that the user has given for it.
     is_in_use = _is_data(path, daemon) or os.path.exists(f"{path}/meta.properties")
     has_no_other = not _has_data(found) and (has_volume or not (volumes or _is_given(OWN)))
     if is_in_use or has_no_other:
-        if not has_volume:
+        require_volume(daemon, path, "move the data to that volume, and name it there")
+        if not has_volume:  # the user gave none at all, as test libraries do
             advice = (
                 f"the data is lost when the container is recreated: add a volume at {path} that "
                 f"user {user_id()} can write to"
@@ -144,14 +143,36 @@ def prepare_named(daemon: str, named: str, log: Logger, *, is_binding: bool) -> 
     if Path(found).is_relative_to(path):
         return found
 
-    problems = [f"{found} is the top of a volume, so move its contents to {path} yourself"]
+    obstacle = f"{found} is the top of a volume, so move its contents to {path} yourself"
     if found in sources:
         os.makedirs(path, exist_ok=True)
         obstacle = _obstacle(path, os.path.dirname(found))
-        problems = [obstacle] if obstacle else _move(daemon, found, path, log)
-    if problems:
-        raise DataDirectoryError(f"the data in {found} cannot move to {named}: {problems[0]}")
-    return target
+    if obstacle:
+        raise DataDirectoryError(f"the data in {found} cannot move to {named}: {obstacle}")
+    return _move(daemon, found, path, log)
+
+
+def require_volume(daemon: str, directory: str, remedy: str) -> None:
+    """Raise DataDirectoryError if the user gave volumes, and the directory is in none of them."""
+    if _misses_given_volume(daemon, directory):
+        volume = next(iter(_volumes_of(daemon)), OWN)
+        raise DataDirectoryError(
+            f"the data would be in {directory}, which `docker compose down` discards, and not in "
+            f"the volume at {volume}: {remedy}"
+        )
+
+
+def _misses_given_volume(daemon: str, directory: str) -> bool:
+    volume = _volume_around(directory)
+    if _is_given(OWN):
+        return not volume
+    return volume in ("", OWN) and bool(_volumes_of(daemon))
+
+
+def _volume_around(path: str) -> str:
+    """Return the innermost mount point that contains a path; an empty text if there is none."""
+    places = (Path(path), *Path(path).parents[:-1])
+    return next(filter(is_mount_point, map(str, places)), "")
 
 
 def _volumes_of(daemon: str) -> list[str]:
@@ -183,8 +204,7 @@ def _obstacle(volume: str, origin: str = "") -> str:
             f'`user: "{os.stat(volume).st_uid}"`'
         )
     origin = origin or OWN
-    mount_point = next(filter(is_mount_point, map(str, (volume, *Path(volume).parents))), volume)
-    if lifetime_of(mount_point) < lifetime_of(origin):
+    if lifetime_of(_volume_around(volume)) < lifetime_of(origin):
         return (
             f"the volume would lose the data sooner than {origin}: use a named volume on a disk, "
             "or run `docker compose down` to start empty"
@@ -216,10 +236,9 @@ def _move_to(volume: str, daemon: str) -> VolumeMove:
     return VolumeMove(RealFiles(), Attributes(), daemon, volume)
 
 
-def _move(daemon: str, source: str, volume: str, log: Logger) -> list[str]:
-    """Move the data to a volume. Returns the reason if it stays. Raises OSError in step 4."""
+def _move(daemon: str, source: str, volume: str, log: Logger) -> str:
+    """Move the data to a volume, and return its new directory. Raises DataDirectoryError."""
     move = _move_to(volume, daemon)
-    set_aside = f"{source}.moved-{time.strftime('%Y%m%d-%H%M%S')}"
     log.info("data_move_started", source=source, target=move.target)
 
     try:
@@ -230,15 +249,15 @@ def _move(daemon: str, source: str, volume: str, log: Logger) -> list[str]:
         size_bytes = sum(path.lstat().st_size for path in Path(source).rglob("*"))
         if size_bytes > shutil.disk_usage(volume).free:  # other containers may need the disk
             raise OSError(errno.ENOSPC, f"the volume needs {size_bytes} bytes of free space")
-        move.copy_and_commit(source, set_aside)
+        set_aside = move.run(source, time.strftime("%Y%m%d-%H%M%S"))
     except (OSError, Error) as error:
-        advice = "correct this and restart"
-        log.warning("data_not_moved", using=source, to=move.target, error=str(error), advice=advice)
-        return [str(error)]
+        raise DataDirectoryError(
+            f"the data in {source} cannot move to {move.target}: {error}; nothing is lost, so "
+            "correct this, and start again with the same volumes"
+        ) from error
 
-    _finish_move(daemon, volume, [source], log)
     log.info("data_moved", target=move.target, old_copy=set_aside)
-    return []
+    return move.target
 
 
 def _finish_move(daemon: str, volume: str, sources: list[str], log: Logger) -> None:

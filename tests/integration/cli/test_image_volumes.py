@@ -153,11 +153,10 @@ def test_a_kill_or_an_error_at_each_file_call_loses_nothing(container, tmp_path)
         try:
             with before_each_file_call(fail):
                 used = container.start()
-        except OSError:
-            assert not os.path.exists(container.path("own/kbroker")), "it must use the old data"
+        except DataDirectoryError as error:
+            assert "broken" in str(error)
         else:
-            assert container.read(used) == FILES
-            assert used == target or "broken" in container.warnings["data_not_moved"]
+            assert (used, container.read(used)) == (target, FILES)
             Path(container.path(used), "newer").write_text("3 tables")
             assert container.read(container.start()) == FILES | {"newer": "3 tables"}
         assert container.read(container.start()).items() >= FILES.items()
@@ -174,17 +173,21 @@ def test_the_data_stays_if_the_volume_is_too_small(container, monkeypatch):
     container.fill("own/kbroker")
     container.mount("outer")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=9))
-    assert container.start() == "own/kbroker"
-    assert "bytes of free space" in container.warnings["data_not_moved"]
+    with pytest.raises(DataDirectoryError, match="bytes of free space"):
+        container.start()
+    assert container.read("own/kbroker") == FILES
 
 
 @pytest.mark.parametrize("lock", [".lock", "lock", "metadata/lock"])
 def test_the_data_of_a_running_server_stays(container, lock):
     container.fill("own/kbroker")
     container.mount("outer")
-    with closing(RealFiles().lock(container.path(f"own/kbroker/{lock}"))):
-        assert container.start() == "own/kbroker"
-    assert "is locked" in container.warnings["data_not_moved"]
+    with (
+        closing(RealFiles().lock(container.path(f"own/kbroker/{lock}"))),
+        pytest.raises(DataDirectoryError, match="is locked"),
+    ):
+        container.start()
+    assert container.read("own/kbroker").items() >= FILES.items()
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
@@ -319,6 +322,25 @@ def test_a_named_directory_without_a_volume_is_the_last_choice(
     container.mount("outer")
     assert container.start(daemon, **environ) == f"outer/{daemon}"
     assert [*container.warnings] == ["directory_ignored"]
+
+
+@pytest.mark.parametrize(("daemon", "name"), SETTINGS)
+@pytest.mark.parametrize("named", ["elsewhere", "own/logs"])
+def test_no_setting_keeps_the_data_outside_the_only_volume(
+    container, monkeypatch, daemon, name, named
+):
+    monkeypatch.setattr(mounts, "_file_systems", dict)  # the test's own folder may be a mount
+    container.mount("own", source=ANONYMOUS)
+    container.mount("outer")
+    assert container.start(daemon, **{name: container.path(named)}) == f"outer/{daemon}"
+
+    container.fill(named)
+    container.fill(f"own/{daemon}")
+    own = container.path(f"own/{daemon}")
+    for environ in ({name: container.path(named)}, {name: own}, {"KEY_FILE": f"{own}/key"}):
+        with pytest.raises(DataDirectoryError, match=r"not in the volume at .*/outer: "):
+            container.start(daemon, **environ)
+    assert container.read(named) == FILES
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)

@@ -9,7 +9,7 @@ from kbroker.storage.compaction.compaction import Compaction
 from tests.sim.planted import Edit, mutant
 from zkserver.storage.recovery import DataDirectory
 
-from . import follower
+from . import follower, volume
 from .scenarios import SCENARIOS
 from .sweep import FAULTS, sweep
 
@@ -19,10 +19,11 @@ pytestmark = pytest.mark.long
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_no_failed_file_call_loses_a_record(name: str) -> None:
     is_slow = name in follower.SCENARIOS
+    step = 23 if is_slow else 1 if name in volume.SCENARIOS else 7
     outcomes = [
         (fault, outcome)
         for fault in (["full"] if is_slow else FAULTS)
-        for outcome in sweep(SCENARIOS[name], fault, step=23 if is_slow else 7)
+        for outcome in sweep(SCENARIOS[name], fault, step)
     ]
     assert outcomes
     assert not [(fault, outcome) for fault, outcome in outcomes if outcome.violation]

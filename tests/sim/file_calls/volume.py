@@ -31,8 +31,7 @@ def _start(disk: SimDisk) -> None:
     move = VolumeMove(disk, NoAttributes(), "kbroker", "/volume")
     move.finish([SOURCE])
     if disk.exists(SOURCE):
-        move.copy_and_commit(SOURCE, f"{SOURCE}.moved")
-        move.finish([SOURCE])
+        move.run(SOURCE, "today")
 
 
 def _files_in(disk: SimDisk, directory: str) -> dict[str, bytes]:
@@ -79,10 +78,7 @@ def _move_until_power_loss(fault: CallFault, power_loss_step: int) -> bool:
     # The daemon uses the volume after the next start, so no power failure may undo the move.
     _start(disk)
     disk.crash(lose_unsynced=True)
-
-    # A failed sync can drop the original's rename for good. It then returns beside the whole copy.
-    may_return = "sync_dir /data" in fault.failed
-    if _files_in(disk, "/volume/kbroker") != FILES or (disk.exists(SOURCE) and not may_return):
+    if _files_in(disk, "/volume/kbroker") != FILES or disk.exists(SOURCE):
         raise Violation(f"MoveLosesNothing: after step {power_loss_step}: {disk.contents()}")
     return has_lost_power
 
