@@ -13,39 +13,22 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from . import fixture, publish, startup
+from . import fixture, publish
+from .commands import jobs as commands
 from .kafka import (
-    access,
-    age,
-    batches,
-    compaction,
     disks,
     failover,
-    group_assignment,
-    group_join,
-    growth,
     kafka_clients,
-    neighbours,
-    on_apache,
     overload,
     planned,
-    producer,
     python_clients,
-    python_programs,
-    recovery,
     replication,
-    scale,
-    security,
     shapes,
-    shares,
     stalls,
     syncs,
-    transactions,
 )
 from .sweep import cliffs
-from .zk import ensemble as zk_ensemble
 from .zk import outage as zk_outage
-from .zk import recipes as zk_recipes
 from .zk import scale as zk_scale
 from .zk import selftest
 from .zk import throughput as zk_throughput
@@ -53,38 +36,20 @@ from .zk import throughput as zk_throughput
 CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "zk_throughput": zk_throughput.main,
     "zk_scale": zk_scale.main,
-    "zk_ensemble": zk_ensemble.main,
     "zk_outage": zk_outage.main,
-    "zk_recipes": zk_recipes.main,
-    "producer": producer.main,
-    "on_apache": on_apache.main,
     "python_clients": python_clients.main,
-    "python_programs": python_programs.main,
     "sweep": cliffs.main,
-    "batches": batches.main,
     "kafka_clients": kafka_clients.main,
     "shapes": shapes.main,
     "disks": disks.main,
     "syncs": syncs.main,
-    "recovery": recovery.main,
-    "neighbours": neighbours.main,
-    "security": security.main,
-    "compaction": compaction.main,
-    "group_assignment": group_assignment.main,
-    "group_join": group_join.main,
-    "transactions": transactions.main,
-    "shares": shares.main,
     "replication": replication.main,
-    "access": access.main,
     "failover": failover.main,
     "planned": planned.main,
     "overload": overload.main,
-    "scale": scale.main,
-    "growth": growth.main,
-    "age": age.main,
     "stalls": stalls.main,
     "fixture": fixture.main,
-    "startup": startup.main,
+    "commands": commands.main,
 }
 NAMES: Final = ["selftest", *CLAIMS]
 

@@ -39,15 +39,13 @@ def pytest_runtest_logreport(report):
 """
 
 
-def costs_ms(
-    directory: Path, topics: list[str], count: int, is_isolated: bool, python: str = sys.executable
-) -> list[float]:
+def costs_ms(directory: Path, topics: list[str], count: int, is_isolated: bool) -> list[float]:
     """Run pytest once, and return the cost of each test."""
     directory.mkdir(exist_ok=True)
     (directory / "conftest.py").write_text(REPORTER)
     (directory / "pytest.ini").write_text(f"[pytest]\n{'duolog_isolated=true' * is_isolated}")
     (directory / "test_cost.py").write_text(TESTS.format(topics=topics, count=count))
-    command = [python, "-m", "pytest", "-qs"]
+    command = [sys.executable, "-m", "pytest", "-qs"]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     if done.returncode:
         raise NoFigureError(f"pytest has failed: {done.stdout[-500:]}")
@@ -55,11 +53,6 @@ def costs_ms(
     for name, seconds in re.findall(r"COST (\S+) (\S+)", done.stdout):
         costs_us[name] += round(float(seconds) * 1e6)
     return [each / 1e3 for each in costs_us.values()]
-
-
-def first_fixture_s(directory: Path, python: str) -> float:
-    """Return the cost of the first test of a run, which imports the servers."""
-    return costs_ms(directory, [], 1, False, python)[0] / 1e3
 
 
 def measure(directory: Path, topics: list[str], is_isolated: bool) -> Figures:

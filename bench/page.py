@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.harness.processes import NoFigureError
 
 from . import chart
-from .common.results import Results
+from .common.results import SCRIPTS, Results
 from .common.session import HERE
 from .tables import TABLES, markdown
 
@@ -25,6 +25,8 @@ def write(directory: Path) -> None:
     results, readme = Results(directory), directory / "README.md"
     text = readme.read_text("utf-8")
     for name, table in TABLES.items():
+        if name in SCRIPTS and name not in results.runs:
+            continue  # it is published separately, and has not been yet
         marker = f"<!-- generated: {name} -->"
         old = re.search(rf"{marker}\n(\n(\|.*\n)+)?", text)
         if old is None:

@@ -1,6 +1,6 @@
 """Measure the published benchmarks, and write their tables and their chart.
 
-    make bench ARGS=publish                 all scripts; about 75 minutes on an idle machine
+    make bench ARGS=publish                 all scripts; about 85 minutes on an idle machine
     make bench ARGS="publish shapes"        repeat one script, and keep the other results
     make bench ARGS="publish --trial"       try all steps with small loads, in bench/build/trial
 
@@ -46,8 +46,7 @@ MIN_OPEN_FILES: Final = 11_000
 """`zk_scale` opens 10,000 sessions."""
 
 
-def check_machine(arguments: argparse.Namespace) -> None:
-    """Raise NoFigureError with all that the scripts would miss later."""
+def _missing_for_originals() -> list[str]:
     remedies = {originals.JAVA: "install Java 17 or newer, or set JAVA", "mvn": "install Maven"}
     problems = [
         f"{program} is missing: {remedy}"
@@ -58,6 +57,14 @@ def check_machine(arguments: argparse.Namespace) -> None:
         problems.append("a C compiler is missing: install `cc`, or set CC")
     if (limit := resource.getrlimit(resource.RLIMIT_NOFILE)[1]) < MIN_OPEN_FILES:
         problems.append(f"the hard limit of open files is {limit}: raise it to {MIN_OPEN_FILES}")
+    return problems
+
+
+def check_machine(arguments: argparse.Namespace, *, needs_originals: bool) -> None:
+    """Raise NoFigureError with all that the scripts would miss later."""
+    problems = _missing_for_originals() if needs_originals else []
+    if "commands" in (arguments.scripts or SCRIPTS):
+        problems += [f"{x} is missing: install it" for x in ("kcat", "jq") if not shutil.which(x)]
     if not arguments.trial and "compiled" not in _version_of(sys.executable, "-m", "kbroker"):
         problems.append("kbroker is interpreted: run `make compile`, and unset DUOLOG_COMPILE")
     if problems:
@@ -78,15 +85,16 @@ def fetch_tools() -> list[str]:
     ]
 
 
-def describe_setup() -> dict[str, str]:
+def describe_setup(*, needs_originals: bool) -> dict[str, str]:
     """Return the hardware and the versions, as the page shows them."""
     models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     model = models[0] if models else platform.machine()
+    setup = {"duolog": VERSION, "Processor": f"{model}, {len(os.sched_getaffinity(0))} cores"}
+    if not needs_originals:
+        return setup
     java = " ".join(_version_of(originals.JAVA).split()[:2])
     clients = [f"{name} {version(name)}" for name in ("confluent-kafka", "aiokafka")]
-    return {
-        "duolog": VERSION,
-        "Processor": f"{model}, {len(os.sched_getaffinity(0))} cores",
+    return setup | {
         "Runtimes": f"{platform.python_implementation()} {platform.python_version()}, {java}",
         "Originals": f"Apache Kafka {KAFKA_VERSION}, Apache ZooKeeper {ZOOKEEPER_VERSION}",
         "Other clients": ", ".join(clients),
@@ -119,19 +127,23 @@ def measure(name: str, tools: list[str], directory: Path, arguments: argparse.Na
     for each in saved["warm_ups"]:
         if not (each["is_steady"] or arguments.trial):
             raise NoFigureError(f"{each['what']} was still getting faster: raise --max-warm")
-    saved["librdkafka"] = rdkafka.library_version()
-    store(directory, name, {"arguments": " ".join(words), "setup": describe_setup(), **saved})
+    if SCRIPTS[name].needs_originals:
+        saved["librdkafka"] = rdkafka.library_version()
+    setup = describe_setup(needs_originals=SCRIPTS[name].needs_originals)
+    store(directory, name, {"arguments": " ".join(words), "setup": setup, **saved})
 
 
 def publish(arguments: argparse.Namespace) -> None:
     """Measure the chosen scripts, and write the page. Raises NoFigureError and NotRunError."""
-    check_machine(arguments)
-    tools, directory = fetch_tools(), HERE
+    remaining = list(arguments.scripts or SCRIPTS)
+    needs_originals = any(SCRIPTS[name].needs_originals for name in remaining)
+    check_machine(arguments, needs_originals=needs_originals)
+    tools = fetch_tools() if needs_originals else []
+    directory = HERE
     if arguments.trial:
         directory = TRIAL
         directory.mkdir(parents=True, exist_ok=True)
         shutil.copy(HERE / "README.md", directory)
-    remaining = list(arguments.scripts or SCRIPTS)
     try:
         for name in tuple(remaining):
             start = time.monotonic()

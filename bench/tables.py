@@ -7,6 +7,7 @@ import statistics
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from .commands import jobs as commands
 from .common.results import Results
 from .common.session import Row
 from .kafka import disks, overload, syncs
@@ -134,6 +135,15 @@ def _overload(results: Results) -> Table:
         yield [load, *map(_both, rows)]
 
 
+def _commands(results: Results) -> Table:
+    yield [_setup_of(results, "commands"), "Input", "Peer", "Time", "Memory", "CPU ratio", "Target"]
+    for name, job in commands.JOBS.items():
+        costs = [results.row("commands", f"{name}: {x}") for x in ("duration", "peak memory")]
+        ratio = _ratio(results.row("commands", name))
+        size = f"{job.size:,} {job.unit}"
+        yield [job.title, size, job.peer, *map(_value, costs), ratio, f"{job.target:g}"]
+
+
 def _labelled(results: Results, labels: dict[str, dict[str, str]]) -> Table:
     """`labels` has, for each script, the page's label of each of its chosen rows."""
     yield ["Script", "Measurement", "duolog", "Ratio"]
@@ -207,6 +217,7 @@ TABLES: Final[dict[str, Callable[[Results], Table]]] = {
     "overload": _overload,
     "times and memory": _times_and_memory,
     "zkserver": _zkserver,
+    "commands": _commands,
     "scripts": _scripts,
 }
 

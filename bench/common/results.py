@@ -22,6 +22,8 @@ class Script(NamedTuple):
     trial: str = ""
     names_its_setup: bool = False
     """Its table states its own date and processor, so it can be published separately."""
+    needs_originals: bool = True
+    """It may need Apache's servers, or the load generators in C."""
 
 
 _FEW_RECORDS: Final = "--count 20000 --singles 50"
@@ -38,6 +40,7 @@ SCRIPTS: Final = {
     "syncs": Script("--pairs 3", "--sync 5 --times 1", names_its_setup=True),
     "planned": Script("--pairs 1", names_its_setup=True),
     "overload": Script("--seconds 60", "--seconds 1", names_its_setup=True),
+    "commands": Script("--pairs 3", "--scale 0.01", names_its_setup=True, needs_originals=False),
 }
 
 
@@ -58,12 +61,11 @@ class Results:
     def __init__(self, directory: Path) -> None:
         """Read the files. Raises NoFigureError unless all are from one setup and one day."""
         paths = {name: _path(directory, name) for name in SCRIPTS}
-        if absent := [name for name, path in paths.items() if not path.exists()]:
+        self.runs = {name: json.loads(p.read_text()) for name, p in paths.items() if p.exists()}
+        joint = [name for name, script in SCRIPTS.items() if not script.names_its_setup]
+        if absent := [name for name in joint if name not in self.runs]:
             raise _to_repeat("results are missing", absent)
-        self.runs = {name: json.loads(path.read_text()) for name, path in paths.items()}
-        self.joint_runs = {
-            name: run for name, run in self.runs.items() if not SCRIPTS[name].names_its_setup
-        }
+        self.joint_runs = {name: self.runs[name] for name in joint}
         """The runs that `date` and `setup` describe."""
 
         times = {name: datetime.fromisoformat(run["at"]) for name, run in self.joint_runs.items()}

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import mmap
 import multiprocessing
 import os
 import sys
@@ -24,6 +25,7 @@ from array import array
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import Final, TypeVar
 
 from tests.harness.clusters import BrokerCluster, Kbroker
@@ -32,14 +34,13 @@ from tests.harness.processes import NoFigureError
 from tests.harness.waits import poll
 
 from duolog import Admin, NewTopic, TopicPartition
-from duolog_protocol.batches.batch_headers import HEADER_BYTES
-from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, iter_headers
+from duolog_protocol.batches.compression import Codec, compress
 from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.broker import broker_messages as kb
 from kbroker.groups.offsets_topic_records import OffsetKey, OffsetValue, encode_record
 
 from ..common.session import Row, Session, Wanted, claim, parser
-from .compaction import batches, records_in
 
 T = TypeVar("T")
 SEGMENT_BYTES: Final = 1 << 30
@@ -48,6 +49,7 @@ PARTITIONS: Final = 2_000
 KEYS: Final = 5_000_000
 TIMEOUT_S: Final = 600
 HOUR_MS: Final = 3_600_000
+_NUMBER: Final = b"########"
 OFFSETS: Final = "__consumer_offsets"
 FLAGS: Final = (
     "--log-retention-check-interval-ms=1000",
@@ -61,6 +63,36 @@ _RECORDS: Final = 1_000
 """Number of records in the batches with keys."""
 _PROBE_BATCH: Final = Batch(1, 100).bytes
 _SEGMENT: Final = f"{0:020d}.log"
+
+
+def batches(count: int, keys: range, timestamp_ms: int, codec: Codec) -> Iterator[bytes]:
+    """Yield `count` batches. A key consists of the number of its batch and one of `keys`."""
+    builder = BatchBuilder()
+    for key in keys:
+        builder.append(timestamp_ms, b"key-%b-%d" % (_NUMBER, key), b"a value of 20 bytes.")
+    records = builder.build()[HEADER_BYTES:]
+    for number in range(count):
+        yield encode_batch_header(
+            compress(codec, records.replace(_NUMBER, b"%08d" % number)),
+            attributes=codec,
+            last_offset_delta=len(keys) - 1,
+            base_timestamp=timestamp_ms,
+            max_timestamp=timestamp_ms,
+            producer_id=-1,
+            producer_epoch=-1,
+            base_sequence=-1,
+            records_count=len(keys),
+        )
+
+
+def records_in(path: Path) -> int:
+    """Count the records of a segment."""
+    with (
+        path.open("rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped,
+        memoryview(mapped) as data,
+    ):
+        return sum(header.records_count for _, header in iter_headers(data))
 
 
 def produce(client: NativeClient, topic: str, partitions: Iterable[int], batch: bytes) -> int:

@@ -28,7 +28,6 @@ class Relay:
     def __init__(self, target_port: int, round_trip_ms: int) -> None:
         self._target_port = target_port
         self._delay_s = round_trip_ms / 2000
-        self.forwarded_bytes = 0
 
     async def listen(self, port: int) -> asyncio.Server:
         """Begin to accept connections."""
@@ -56,7 +55,6 @@ class Relay:
         delivering = asyncio.create_task(deliver())
         with contextlib.suppress(OSError):
             while data := await source.read(1 << 20):
-                self.forwarded_bytes += len(data)
                 pieces.put_nowait((loop.time() + self._delay_s, data))
         pieces.put_nowait((0, b""))
         await delivering

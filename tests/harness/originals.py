@@ -60,9 +60,6 @@ ORIGINALS: Final = {
     "kafka_libs": Original(
         "--kafka-libs", "DUOLOG_KAFKA_LIBS", "directory with the jars of Apache Kafka 4.4"
     ),
-    "aiokafka_python": Original(
-        "--aiokafka-python", "DUOLOG_AIOKAFKA_PYTHON", "Python interpreter with aiokafka"
-    ),
 }
 
 

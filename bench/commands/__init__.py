@@ -1,0 +1,1 @@
+"""The command and the console, beside the tools that people use for the same jobs."""
