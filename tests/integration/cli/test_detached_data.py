@@ -43,6 +43,17 @@ def test_temporary_records_survive_a_crash_and_another_cluster_until_down(user, 
 
 
 @pytest.mark.long
+def test_a_test_cluster_resumes_after_its_process_was_killed(user):
+    first = user.start("--faults")
+    assert send(first) == 0
+    os.kill(first["pid"], signal.SIGKILL)
+    poll(lambda: user.status()[1][0]["state"] == "ended")
+
+    assert send(user.start("--faults")) == 1
+    assert user.run("down").returncode == 0 and user.leftovers() == []
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("emptied", ["kbroker", "zkserver"])
 def test_a_half_emptied_directory_is_refused(user, emptied):
     assert send(user.start("--data", "kept")) == 0

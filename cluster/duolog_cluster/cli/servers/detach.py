@@ -43,7 +43,14 @@ from .detached_state import (
 from .launch_options import LaunchOptions
 from .launcher import say
 from .projects import folder_id, forget_folder, project_of, remember_folder
-from .readiness import lost_files, require_whole_directory, silent_servers
+from .readiness import (
+    BROKER_FOLDERS,
+    ZK_FOLDERS,
+    files_in,
+    lost_files,
+    require_whole_directory,
+    silent_servers,
+)
 from .selection import nearest
 
 _ROTATION_SECONDS: Final = 1.0
@@ -194,15 +201,15 @@ def _remove_ended(
 
 def _fate_of_records(wanted: ClusterRecord, cluster: DetachedCluster) -> str:
     ended = cluster.record
-    if any(map(ended.options.get, ("--faults", "--chaos", "--iam", "--worker"))):
-        return "its records are gone"  # these options exclude --data
 
     # A new broker may have only its hidden lock file, which `rm DIR/*/*` leaves too.
-    has_data = all(any(Path(ended.data).glob(f"{name}*/*")) for name in ("kbroker", "zkserver"))
+    has_data = all(files_in(ended.data, kind, "*") for kind in (BROKER_FOLDERS, ZK_FOLDERS))
     if ended.data == wanted.data and has_data:
         return f"resuming it from {ended.data}"
     if cluster.has_temporary_records():
         return f"its records stay until `duolog down`; to resume it, {ended.restart_advice}"
+    if any(map(ended.options.get, ("--faults", "--chaos", "--iam", "--worker"))):
+        return "its records are gone"  # these options exclude --data
     if not ended.options.get("--data"):
         return "its records are gone, and --data DIR would have kept them"
     if not has_data:

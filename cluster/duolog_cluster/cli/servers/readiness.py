@@ -10,7 +10,7 @@ import shlex
 import socket
 import sys
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from importlib.util import find_spec
@@ -31,12 +31,20 @@ GLANCE_SECONDS: Final = 0.5
 """The same for a cluster that `duolog status` only lists, and that must not delay its result."""
 _WITNESSES: Final = ("duolog_runtime.version", "msgpack")
 """Modules that stand for duolog and for its dependencies, which may be installed elsewhere."""
+BROKER_FOLDERS: Final = ("kbroker*", "broker-*")
+ZK_FOLDERS: Final = ("zkserver*", "zk-*")
+"""The folders of child processes, and those of a test cluster."""
+
+
+def files_in(data: str, folders: Iterable[str], name: str) -> list[Path]:
+    """Return the matching files in the folders of one kind of server."""
+    return [path for folder in folders for path in Path(data).glob(f"{folder}/{name}")]
 
 
 def require_whole_directory(data: str, *, is_temporary: bool) -> None:
     """Raise Error if only the zkservers or only the brokers still have their data."""
-    brokers = list(Path(data).glob("kbroker*/meta.properties"))
-    zkservers = [path.parent for path in Path(data).glob("zkserver*/identity")]
+    brokers = files_in(data, BROKER_FOLDERS, "meta.properties")
+    zkservers = [path.parent for path in files_in(data, ZK_FOLDERS, "identity")]
     removal = "run `duolog down`" if is_temporary else f"run `rm -r {shlex.quote(data)}`"
     if brokers and not zkservers:
         guide = ManualPage("operate/backup.md#rebuild-lost-metadata")
