@@ -30,12 +30,13 @@ from duolog_protocol.broker.cluster_messages import (
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
 )
+from duolog_protocol.errors import BrokerNotAvailableError
 from duolog_protocol.remedies import ManualPage, Report, Setting, duolog
 from duolog_protocol.types import TopicPartition
 
 from ..controller.lifecycle import BrokerLifecycle
 from ..controller.membership import MemberList
-from ..controller.metadata_image import DefectReports, LogEnds, MetadataImage
+from ..controller.metadata_image import EMPTY_IMAGE, DefectReports, LogEnds, MetadataImage
 
 _ACCEPT_OLDER: Final = Setting(
     "accept_older_metadata", "true", "this undoes newer changes of topics, users and ACLs"
@@ -245,3 +246,9 @@ class FaultyReplicas(Protocol):
     def log_reports(self) -> tuple[LogEnds, DefectReports]:
         """Return the ends and the defects of the logs that wait for an election."""
         ...
+
+
+def require_metadata(image: MetadataImage) -> None:
+    """Raise BrokerNotAvailableError if this broker can't tell yet which topics exist."""
+    if image is EMPTY_IMAGE:
+        raise BrokerNotAvailableError("the broker is not registered in zkserver yet: see its log")

@@ -54,7 +54,7 @@ from ..control.every_broker.broker_settings import (
     BrokerSettings,
     documentation_of_all,
 )
-from ..control_plane import Administration, ControlPlane
+from ..control_plane import Administration, ControlPlane, require_metadata
 from ..network.addresses import Addresses
 from ..network.requests import Handler, RequestContext, route
 from .log_level import ROOT, LogLevel
@@ -121,9 +121,10 @@ class ConfigApis:
         Above `MAX_REPEATED_RESOURCES`, each resource is described once, so that a small request
         cannot fill the memory.
         """
-        await self._control.catch_up(
-            each.name for each in request.resources if each.resource_type == ResourceType.TOPIC
-        )
+        names = [x.name for x in request.resources if x.resource_type == ResourceType.TOPIC]
+        if names:
+            require_metadata(self._control.image)
+        await self._control.catch_up(names)
         describe = self._describe_as_kafka if context.speaks_kafka else self._describe
         found: list[DescribedResource] = []
         topics = self._control.image.topics

@@ -32,13 +32,19 @@ from duolog_protocol.broker.cluster_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 
-from ...controller.metadata_image import NO_LEADER, BrokerInfo, MetadataImage, TopicImage
+from ...controller.metadata_image import (
+    EMPTY_IMAGE,
+    NO_LEADER,
+    BrokerInfo,
+    MetadataImage,
+    TopicImage,
+)
 from ...controller.partition_pages import MAX_PARTITIONS, page_of
 from ...controller.topic_names import INTERNAL_TOPICS, name_problem
 from ...partitions.topic_config import TopicConfig, documentation
 from ..control.every_broker.failovers import Failovers
 from ..control.every_broker.topic_creation import TopicCreation
-from ..control_plane import ControlPlane
+from ..control_plane import ControlPlane, require_metadata
 from ..network.addresses import Addresses
 from ..network.requests import Handler, RequestContext, route
 
@@ -143,6 +149,8 @@ class TopicApis:
             topic = image.topics.get(name)
             if topic is None or name in hidden:
                 code = errors.get(name, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                if image is EMPTY_IMAGE:  # before its registration, a broker knows no topic
+                    code = KafkaErrorCode.BROKER_NOT_AVAILABLE
                 if name_problem(name) is not None:
                     code = KafkaErrorCode.INVALID_TOPIC_EXCEPTION
                 topics.append(TopicMetadata(int(code), name, "", name in INTERNAL_TOPICS))
@@ -183,6 +191,7 @@ class TopicApis:
         request: DescribeTopicPartitionsRequest,
     ) -> None:
         """Describe one page of partitions."""
+        require_metadata(self._control.image)
         image, names = self._control.image, dict.fromkeys(each.name for each in request.topics)
         missing = [name for name in names if not image.has_leaders(name)]
         if isinstance(request, VisibleTopicsRequest):  # a delay must not reveal hidden topics
@@ -194,6 +203,7 @@ class TopicApis:
         self, context: RequestContext[DescribeConfigsResponse], request: DescribeConfigsRequest
     ) -> None:
         """Return the effective settings of topics."""
+        require_metadata(self._control.image)
         await self._control.catch_up(request.topics)
         documents = documentation()
         results: list[DescribeConfigsResult] = []

@@ -113,6 +113,8 @@ class RecentRequests:
             return
         if api == "Metadata" and not (context.speaks_kafka or request.allow_auto_topic_creation):
             return  # duolog's tools ask in this way whether a topic exists
+        if api == "Metadata" and not response.brokers:
+            return  # this broker is starting
         if api == "Metadata":
             failed = {each[1]: each for each in response.topics if each.error_code}
         else:

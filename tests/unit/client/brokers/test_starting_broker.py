@@ -45,6 +45,21 @@ async def test_the_error_after_the_timeout_names_the_cause(scene: Scene) -> None
 
 
 @simulated()
+async def test_no_call_says_that_an_existing_topic_does_not_exist(scene: Scene) -> None:
+    await restart_without_zkserver(scene)
+    async with scene.cluster.admin() as admin, scene.cluster.producer() as producer:
+        with pytest.raises(BrokerNotAvailableError):
+            await producer.partitions_for("t", timeout=1)
+        with pytest.raises(BrokerNotAvailableError, match="not registered in zkserver"):
+            await admin.describe_configs("t", timeout=1)
+
+        settings = asyncio.create_task(admin.describe_configs("t"))
+        await scene.world.sleep(1)
+        scene.cluster.resume(scene.cluster.zk_servers[0])
+        assert await settings
+
+
+@simulated()
 async def test_cluster_health_sees_that_no_broker_is_registered(scene: Scene) -> None:
     await restart_without_zkserver(scene)
     async with scene.cluster.admin() as admin:
