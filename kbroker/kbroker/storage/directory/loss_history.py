@@ -16,14 +16,14 @@ Source: KIP-966, which counts every unclean shutdown as a loss.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 
 from .last_run import REBUILT, DirectoryGeneration, LastRun
-from .text_files import CheckpointFormatError, read_table, write_table
+from .text_files import CheckpointFormatError, checked_rows, checksum_row, read_table, write_table
 
 CONTINUITY_FILE: Final = "log-continuity"
 AHEAD_FILE: Final = "ahead-of-zkserver"
@@ -78,11 +78,16 @@ class LossHistory:
         if not files.exists(self._path):
             return
         try:
-            (last_boot_id, *epochs), *logs = read_table(files, self._path, columns=3)
+            rows = checked_rows(self._path, read_table(files, self._path, columns=3))
+            (last_boot_id, *epochs), *logs = rows
             self.directory_epoch, self.crash_epoch = map(int, epochs)
             self.log_epochs = {(topic, int(number)): int(epoch) for topic, number, epoch in logs}
-        except ValueError as error:
-            raise CheckpointFormatError(self._path, 3, "a row is missing or invalid") from error
+        except (ValueError, CheckpointFormatError) as error:
+            rule = (
+                "the file is damaged: delete it, and the broker will treat its data as possibly "
+                "outdated"
+            )
+            raise CheckpointFormatError(self._path, 3, rule) from error
         if last_boot_id != boot_id and not was_clean:
             self.crash_epoch = THIS_EPOCH
         if last_boot_id != boot_id or lost:
@@ -193,6 +198,7 @@ class LossHistory:
         self, directory_epoch: int, crash_epoch: int, log_epochs: dict[tuple[str, int], int]
     ) -> None:
         logs = [(*key, epoch) for key, epoch in log_epochs.items()]
-        write_table(self._files, self._path, [(self._boot_id, directory_epoch, crash_epoch), *logs])
+        rows: list[Sequence[object]] = [(self._boot_id, directory_epoch, crash_epoch), *logs]
+        write_table(self._files, self._path, [*rows, checksum_row(rows)])
         self.directory_epoch, self.crash_epoch = directory_epoch, crash_epoch
         self.log_epochs = log_epochs

@@ -188,17 +188,18 @@ def read_numbers(files: Files, path: str, count: int) -> list[int] | None:
     return numbers if is_valid else None
 
 
-def _checksum_row(rows: Sequence[Sequence[object]]) -> list[str]:
+def checksum_row(rows: Sequence[Sequence[object]]) -> list[str]:
+    """Return the row that protects the other rows of a checkpoint."""
     return [*_CHECKSUM_KEY, str(crc32c(encode_table(rows)))]
 
 
-def _verify_checksum(path: str, rows: list[list[str]]) -> bool:
-    """Return whether the rows of a checkpoint have a checksum. Raises CheckpointFormatError."""
-    if not rows or rows[0][:2] != _CHECKSUM_KEY:
-        return False
-    if rows[0] != _checksum_row(rows[1:]):
-        raise CheckpointFormatError(path, 3, "the checksum does not match the offsets")
-    return True
+def checked_rows(path: str, rows: list[list[str]]) -> list[list[str]]:
+    """Return the rows of a checkpoint without its checksum. Raises CheckpointFormatError."""
+    others = [row for row in rows if row[0] != _CHECKSUM_KEY[0]]
+    for number, row in enumerate(rows, 3):
+        if row[:2] == _CHECKSUM_KEY and row != checksum_row(others):
+            raise CheckpointFormatError(path, number, "the checksum does not match the offsets")
+    return others
 
 
 class OffsetCheckpoint:
@@ -235,7 +236,7 @@ class OffsetCheckpoint:
         try:
             rows = read_table(files, path, columns=3)
             if is_protected and rows:
-                self._lacks_checksum = not _verify_checksum(path, rows)
+                self._lacks_checksum = checksum_row(checked_rows(path, rows)) not in rows
         except FileNotFoundError:
             rows = []
         except CheckpointFormatError as error:
@@ -298,7 +299,7 @@ class OffsetCheckpoint:
 
         table: list[Sequence[object]] = [(*key, rows[key]) for key in sorted(rows)]
         if self._is_protected and table:
-            table.insert(0, _checksum_row(table))
+            table.insert(0, checksum_row(table))
         _replace_content(self._files, self._path, encode_table(table), syncs=True)
         self._is_in_doubt = True
         self._files.sync_dir(_parent(self._path))
@@ -317,7 +318,9 @@ class LogDirCheckpoints:
         self.log_start_offsets = OffsetCheckpoint(
             files, f"{directory}/{LOG_START_OFFSET_FILE}", is_protected=True
         )
-        self.high_watermarks = OffsetCheckpoint(files, f"{directory}/{HIGH_WATERMARK_FILE}")
+        self.high_watermarks = OffsetCheckpoint(
+            files, f"{directory}/{HIGH_WATERMARK_FILE}", is_protected=True
+        )
         self.cleaned_offsets = OffsetCheckpoint(
             files, f"{directory}/{CLEANED_OFFSET_FILE}", is_protected=True
         )

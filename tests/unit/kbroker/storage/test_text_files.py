@@ -175,14 +175,16 @@ def with_start_offsets() -> ScratchDisk:
     checkpoints = LogDirCheckpoints(files, "d")
     checkpoints.partition(A).stage(recovery_point=100, log_start_offset=10)
     checkpoints.partition(A).stage_cleaned_offset(10)
+    checkpoints.partition(A).stage_high_watermark(10)
     checkpoints.write()
     return files
 
 
-@pytest.mark.parametrize("name", [files_of.LOG_START_OFFSET_FILE, files_of.CLEANED_OFFSET_FILE])
-def test_no_flipped_bit_silently_changes_a_checkpointed_log_start_or_cleaner_offset(
-    name: str,
-) -> None:
+@pytest.mark.parametrize(
+    "name",
+    [files_of.LOG_START_OFFSET_FILE, files_of.CLEANED_OFFSET_FILE, files_of.HIGH_WATERMARK_FILE],
+)
+def test_no_flipped_bit_silently_changes_an_offset_that_can_delete_records(name: str) -> None:
     content = with_start_offsets().get(f"d/{name}")
     for position, bit in itertools.product(range(len(content)), range(8)):
         damaged = bytearray(content)
