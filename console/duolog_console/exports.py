@@ -27,6 +27,7 @@ from duolog_cluster.operations.record_lines import line_of
 from duolog_cluster.operations.records.scan import Query, Scan, Unread
 from duolog_cluster.operations.records.selection import Found, View
 from duolog_cluster.operations.records.texts import Shown
+from duolog_protocol.broker.offset_gaps import count_between
 from duolog_registry.schemas import Json
 
 from .calls import Call
@@ -54,6 +55,9 @@ class Export:
         self._kind = call.text("as")
         self._is_committed_only = not call.get("uncommitted", str)
         self._unread = [Unread(*each) for each in ranges["unread"]]
+        self._gaps: dict[int, list[range]] = {}
+        for partition, start, end in ranges["gaps"]:
+            self._gaps.setdefault(partition, []).append(range(start, end))
         self._total = self._remaining()
         self._notes = dict.fromkeys(ranges["notes"])
         self._lacks_partitions = bool(ranges["missing"])
@@ -62,7 +66,9 @@ class Export:
         self.state, self._error, self.changed_at = "waiting", "", time.monotonic()
 
     def _remaining(self) -> int:
-        return sum(max(each.end - each.start, 0) for each in self._unread)
+        return sum(
+            count_between(x.start, x.end, self._gaps.get(x.partition, ())) for x in self._unread
+        )
 
     def progress(self) -> Json:
         """Return what the page shows."""

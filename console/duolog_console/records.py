@@ -13,7 +13,7 @@ from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.records.scan import Query, Scan, Unread
 from duolog_cluster.operations.records.selection import Found, Selection, View
-from duolog_cluster.operations.samples import calls_of, read_offsets
+from duolog_cluster.operations.samples import calls_of, read_gaps, read_offsets
 from duolog_registry.schemas import Json
 
 from .calls import Call, Handler
@@ -80,7 +80,14 @@ async def ranges_of(call: Call) -> Json:
         named += f" and {more} more" if more > 0 else ""
         notes.append(f"The records of {named} are unavailable, and are left out.")
     after |= {tp.partition: end for tp, end in ends.items()}
-    return {"unread": unread, "ends": list(after.items()), "notes": notes, "missing": missing}
+    gaps = await read_gaps(call.brokers, ends)
+    return {
+        "unread": unread,
+        "gaps": [(tp[1], gap.start, gap.stop) for tp, own in gaps.items() for gap in own],
+        "ends": list(after.items()),
+        "notes": notes,
+        "missing": missing,
+    }
 
 
 async def _ranges(call: Call) -> Any:

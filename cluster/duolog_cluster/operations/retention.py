@@ -17,7 +17,7 @@ from duolog_protocol.broker import admin_messages as am
 from duolog_runtime.clocks import RealClock
 
 from .phrases import counted
-from .samples import Offsets, calls_of, read_offsets, read_resources
+from .samples import Offsets, calls_of, count_offsets, read_offsets, read_resources
 from .topics import partitions_in, replica_sizes
 
 Changes = Mapping[str, str | None]
@@ -136,7 +136,7 @@ async def _losses(
         return unknown
     starts, ends = ranges
     filled = [partition for partition in ends if ends[partition] > starts[partition]]
-    total = counted(sum(ends[each] - starts[each] for each in filled), "record")
+    total = counted(await count_offsets(admin, starts, ends), "record")
 
     losses = []
     if shortens and new.max_age_ms is not None:
@@ -144,7 +144,8 @@ async def _losses(
         kept = await read_offsets(calls_of(admin), filled, oldest_ms)
         if len(kept) < len(filled):
             return unknown
-        if count := sum((ends[x] if kept[x] < 0 else kept[x]) - starts[x] for x in filled):
+        new_starts = {x: ends[x] if kept[x] < 0 else kept[x] for x in filled}
+        if count := await count_offsets(admin, starts, new_starts):
             losses.append(
                 f"A retention of {new.max_age_ms} ms deletes {count} of the {total} in "
                 f"{topic.name}."

@@ -258,6 +258,11 @@ async def read_gaps(admin: Admin, ends: Offsets) -> Gaps:
     return await find_gaps(calls_of(admin).cluster(), ends, ANSWER_SECONDS * 1000)
 
 
+async def count_offsets(admin: Admin, starts: Offsets, ends: Offsets) -> int:
+    """Return how many offsets the ranges have, without those that were skipped after a loss."""
+    return sum(lags_of(starts, ends, await read_gaps(admin, ends)).values())
+
+
 async def read_groups(
     admin: Admin, listed: Sequence[GroupListing], known: dict[str, Group]
 ) -> dict[str, Group]:

@@ -26,7 +26,7 @@ from .phrases import counted
 from .plans import ChangePlan, no_change, require_unchanged
 from .resets import by_topic
 from .retention import Changes, affects_records, losses_of_settings, stored_ranges
-from .samples import Offsets
+from .samples import Offsets, count_offsets
 from .topics import PURGING_COMPACTED, replica_count
 
 ShownIds = Mapping[str, str | None]
@@ -195,7 +195,7 @@ async def _split_keys(admin: Admin, topic: TopicDescription, changes: Changes) -
         starts, ends = ranges
         if starts == ends:
             return []
-        records = counted(sum(ends.values()) - sum(starts.values()), "record")
+        records = counted(await count_offsets(admin, starts, ends), "record")
     return [
         f"{topic.name} is compacted, and has {records}. Their keys will map to other partitions, "
         "so neither a new value nor a tombstone will ever replace an old value."

@@ -5,15 +5,20 @@ import json
 import re
 import shlex
 import shutil
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from duolog import Admin, Consumer, ShareConsumer, ZkClient
+from duolog_cluster.cli.common.progress import progress
+from duolog_cluster.cli.records import committed_records
 from duolog_cluster.testing.cluster import Cluster
 from kbroker.controller.ceiling_znodes import RETURNS
 from kbroker.server.metrics.values import SUBJECTS
 from tests.harness.waits import until
+from tests.harness.web_client import Http, console_of
 
 from .shell_support import Shell
 
@@ -72,6 +77,37 @@ async def test_the_gap_is_neither_lag_nor_records(duolog):
     }
     assert BILLION in dict(rows["kbroker_partition_records_start_offset"]).values()
     assert await read(duolog, 2) == [b"d", b"e"]
+
+
+async def test_previews_and_progress_do_not_count_the_gap(duolog, monkeypatch):
+    await restart_on(duolog, await duolog.cluster.leader("t"), "original")
+    await duolog("produce", "t", "-q", given=b"d\ne\n")
+
+    totals = []
+    monkeypatch.setattr(committed_records, "progress", partial(recording_progress, totals))
+    await duolog("topic", "create", "u", "-p", "1")
+    await duolog("produce", "u", "-q", given=b"x\n")
+    await duolog("topic", "copy", "t", "u", "--dry-run", "--yes")
+    assert totals == [2]
+    assert "has up to 2 records" in str(await duolog.try_("topic", "copy", "u", "t", "--dry-run"))
+    compaction = await duolog.try_("topic", "alter", "t", "-c", "cleanup.policy=compact")
+    assert "which has 2 records" in str(compaction)
+
+    def use_console():
+        addresses = {"bootstrap_servers": duolog.cluster.bootstrap_servers, "zookeeper": ""}
+        with console_of(SimpleNamespace(**addresses, environment={})) as url:
+            http = Http(url)
+            (row,) = http.post("/api/group/preview", {"name": "g", "to": "earliest"})
+            ticket = http.post("/api/export", {"name": "t", "as": "jsonl"})
+            ranges = http.post("/api/topic/ranges", {"name": "t"})
+            return row["lag"], http.post("/api/export/progress", ticket)["total"], ranges["gaps"]
+
+    assert await asyncio.to_thread(use_console) == (2, 2, [[0, 0, BILLION]])
+
+
+def recording_progress(totals, verb, total, count_left):
+    totals.append(total)
+    return progress(verb, total, count_left)
 
 
 async def test_a_share_group_crosses_the_gap(duolog):

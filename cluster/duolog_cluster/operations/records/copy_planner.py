@@ -21,6 +21,7 @@ from ..own_state import RECEIPTS_TOPIC
 from ..phrases import counted
 from ..plans import listed
 from ..resets import offsets_at
+from ..samples import count_offsets
 from .batches import next_records
 from .copy_plan import CopyPlan, CopyTarget, plan_copy
 from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, route
@@ -235,10 +236,10 @@ class CopyPlanner:
         partitions = [TopicPartition(facts.name, n) for n in range(facts.partitions_count)]
         starts = await offsets_at(self.admin, partitions, OffsetSpec.EARLIEST)
         ends = await offsets_at(self.admin, partitions, OffsetSpec.LATEST)
+        target.offsets_count = await count_offsets(self.admin, starts, ends)
         tails = []
         for tp, end in ends.items():
             if starts[tp] < end:
-                target.offsets_count += end - starts[tp]
                 tails.append(Unread(tp.partition, max(starts[tp], end - _SAMPLED_OFFSETS), end, 0))
         target.may_have_records = bool(tails)
         return tails

@@ -112,7 +112,7 @@ function reset(name, { partitions, members }, chosen = {}) {
     const rows = await api("group/preview", { name, ...values, time: parseTime(values.time) });
     const columns = [
       column("Topic", "topic"), numeric("Partition", "partition"), numeric("Current", "current"),
-      numeric("New", "new", (offset) => h("b", number(offset))), numeric("New lag", "end", (end, row) => number(end - row.new)),
+      numeric("New", "new", (offset) => h("b", number(offset))), numeric("New lag", "lag"),
     ];
     const listed = (key) => rows.filter((each) => each[key] != null).map((each) => [each.topic, each.partition, each[key]]);
     dialog("Preview of the reset", "Apply", card(null, null, grid(columns, rows)), async (consent) => {

@@ -14,7 +14,17 @@ const TAIL = 100;
 const ORIGINS = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "Offset"], ["time", "Time"], ["live", "Live tail"]];
 const FORMATS = [["auto", "Detect"], ["text", "Text"], ["integer", "Integer"], "msgpack", ["hex", "Hex"]];
 
-const remaining = (unread) => unread.reduce((sum, [, start, end]) => sum + end - start, 0);
+// A gap has the offsets that a partition has skipped after a loss.
+function remaining(unread, gaps) {
+  let count = 0;
+  for (const [partition, start, end] of unread) {
+    count += end - start;
+    for (const [other, gapStart, gapEnd] of gaps) {
+      if (other === partition) count -= Math.max(Math.min(end, gapEnd) - Math.max(start, gapStart), 0);
+    }
+  }
+  return count;
+}
 const toolbarForm = () => document.querySelector("form.toolbar");
 const fieldTime = (ms) => time(ms).replace(" ", "T");
 
@@ -101,8 +111,8 @@ export class Records {
 
   async fill(ask) {
     if (!this.unread) {
-      const { unread, ends, columns } = await ask("topic/ranges", { after: this.ends });
-      Object.assign(this, { unread, ends, columns, pageStart: unread, total: remaining(unread), newCount: 0 });
+      const { unread, gaps, ends, columns } = await ask("topic/ranges", { after: this.ends });
+      Object.assign(this, { unread, gaps, ends, columns, pageStart: unread, total: remaining(unread, gaps), newCount: 0 });
     }
 
     // The live view reads backward, and inserts each step behind the previous one, also after a pause.
@@ -215,7 +225,7 @@ export class Records {
   }
 
   progress() {
-    const done = this.total - remaining(this.unread ?? []);
+    const done = this.total - remaining(this.unread ?? [], this.gaps);
     const step = (text, work) => button(text, () => (work(), redraw()), "small");
     const canContinue = this.isLive || !this.unread || (done < this.total && this.rows.length < PAGE);
     let control = null;
