@@ -93,7 +93,11 @@ class Store:
             self._reset(self._topic_id)
         while True:
             state, wanted = self.state, {_PARTITION: self._offset}
-            (found,) = (await brokers.fetch(wanted, timeout_ms=timeout_ms)).values()
+            try:
+                (found,) = (await brokers.fetch(wanted, timeout_ms=timeout_ms)).values()
+            except errors.OffsetOutOfRangeError:
+                await _check_start(brokers, wanted[_PARTITION], timeout_ms)
+                raise
             if state is self.state:
                 self._replay(bytes(found.records))
                 if self._offset >= end or not found.records:
@@ -214,6 +218,20 @@ async def _create_topic(brokers: Brokers) -> None:
                 raise
         else:
             return
+
+
+async def _check_start(brokers: Brokers, offset: int, timeout_ms: int) -> None:
+    """Refuse a topic that has deleted unread records: their ids may be in use."""
+    earliest = {_PARTITION: OffsetSpec.EARLIEST}
+    start = (await brokers.list_offsets(earliest, timeout=timeout_ms / 1000))[_PARTITION].offset
+    if start > offset:
+        raise RegistryError(
+            Code.STORE_FAILED,
+            f"The topic {TOPIC} has deleted its records below offset {start}, probably because of "
+            "cleanup.policy=delete, so schemas are lost. Save its remaining records, delete the "
+            "topic, and register the schemas with their old ids in the mode IMPORT; otherwise new "
+            "schemas get the ids of lost ones",
+        )
 
 
 async def _check_other_partitions(brokers: Brokers, count: int, timeout_ms: int) -> None:

@@ -162,3 +162,23 @@ def test_an_import_keeps_the_text_and_the_rules_of_its_id(http):
     answer = http.register("imported", schema, id=100, version=1, ruleSet=rules)
     assert list(json.loads(answer["schema"]))[-2:] == ["z", "a"]
     assert http.register("imported", schema, id=100, version=2)["error_code"] == 42205
+
+
+def test_a_topic_that_has_deleted_its_records_names_the_remedy():
+    with (
+        BlockingCluster(topics={"_schemas": {"cleanup.policy": "delete"}}) as cluster,
+        BlockingAdmin(**cluster.client_settings()) as admin,
+        BlockingProducer(**cluster.client_settings()) as producer,
+    ):
+        key, value = stored("lost", 7, '"int"')
+        producer.send_and_wait("_schemas", json.dumps(value).encode(), json.dumps(key).encode())
+        admin.delete_records({("_schemas", 0): 1})
+        http = Http(cluster.schema_registry_url)
+        error = http.get("/subjects")
+        assert (http.response.status, error["error_code"]) == (500, 50001)
+        assert "deleted its records below offset 1" in error["message"]
+
+        admin.delete_topics("_schemas")
+        http.put("/mode", {"mode": "IMPORT"})
+        http.post("/subjects/lost/versions", {"schema": '"int"', "id": 7, "version": 1})
+        assert http.get("/schemas/ids/7")["schema"] == '"int"'
