@@ -234,7 +234,10 @@ class Registrar:
         if await self._zk.exists(path, watch=lambda _event: gone.set()) is None:
             return
         limit_s = 2 * self._zk.negotiated_timeout + 1
-        advice = "check that no other running broker has this broker_id"
+        advice = (
+            "if this broker has replaced one that crashed, wait; otherwise check that no other "
+            "running broker has this broker_id"
+        )
         self._log.warning("registration_taken", path=path, waiting_s=limit_s, advice=advice)
         interrupted = False
 
