@@ -17,6 +17,7 @@ from duolog import Error
 from duolog.admin.batches import Brokers
 from duolog.core.cluster_metadata import TopicInfo
 from duolog_cluster.operations.plans import ChangePlan
+from duolog_cluster.operations.records.scan import Leftovers
 from duolog_registry.schemas import Json
 
 from .child import Child
@@ -101,6 +102,7 @@ class Call(Arguments):
     monitor: Monitor
     schemas: Schemas
     child: Child
+    leftovers: Leftovers
     client: Json
     """Arguments of a further client that acts as the user."""
 

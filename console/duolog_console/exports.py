@@ -12,21 +12,20 @@ from __future__ import annotations
 import asyncio
 import codecs
 import contextlib
-import csv
-import io
 import secrets
 import time
-from collections.abc import Callable, Iterable
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from aiohttp import web
 
 from duolog import Error
-from duolog_cluster.operations.record_lines import line_of
-from duolog_cluster.operations.records.scan import Query, Scan, Unread
-from duolog_cluster.operations.records.selection import Found, View
-from duolog_cluster.operations.records.texts import Shown
+from duolog_cluster.operations.record_lines import lines_of
+from duolog_cluster.operations.records.scan import Query, Scan
+from duolog_cluster.operations.records.selection import Matches, View
+from duolog_cluster.operations.records.tables import once_each
+from duolog_cluster.operations.records.windows import Unread
 from duolog_protocol.broker.offset_gaps import count_between
 from duolog_registry.schemas import Json
 
@@ -41,7 +40,8 @@ _TICKET_SECONDS: Final = 60
 """Time in which a download must start, and for which the result of an export remains."""
 _STALL_SECONDS: Final = 600
 _TITLES: Final = ("partition", "offset", "time", "key", "value", "headers", "transaction")
-_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_UNCOMMITTED: Final = frozenset({"aborted", "unstable"})
+_EPOCH: Final = datetime.fromisoformat("1970-01-01")
 
 
 class Export:
@@ -115,13 +115,13 @@ class Export:
         try:
             await response.prepare(request)
             if extension == "csv":
-                titles = [*_TITLES, *map(_cell, self.view.columns)]
-                await send(codecs.BOM_UTF8 + self._csv([titles]))
+                titles = [*_TITLES, *_cells(self.view.columns)]
+                await send(codecs.BOM_UTF8 + self._csv([[title] for title in titles]))
             async with contextlib.aclosing(scan.everything(self._unread)) as groups:
-                async for found in groups:
-                    await send(await asyncio.to_thread(self._encoded, found))
+                async for matches in groups:
+                    await send(await asyncio.to_thread(self._encoded, matches))
             await response.write_eof()
-            self.end("partial" if self._lacks_partitions or scan.has_skipped else "done")
+            self.end("partial" if self._lacks_partitions or scan.reader.has_skipped else "done")
         except (Error, web.HTTPError) as error:
             self.end("failed", getattr(error, "text", None) or str(error))
         except TimeoutError:
@@ -132,67 +132,86 @@ class Export:
             self._notes |= scan.notes
         return response
 
-    def _encoded(self, found: list[Found]) -> bytes:
-        kept = found
-        if self._is_committed_only:
-            kept = [each for each in found if each.transaction not in ("aborted", "unstable")]
-        self._count += len(kept)
-        self._left_out += len(found) - len(kept)
-        return (
-            b"".join(map(_line, kept))
-            if self._kind == "jsonl"
-            else self._csv([_row(each, self._kind) for each in kept])
-        )
+    def _encoded(self, matches: Matches) -> bytes:
+        states = matches.table.transactions
+        if self._is_committed_only and not _UNCOMMITTED.isdisjoint(states):
+            matches.keep([at for at, state in enumerate(states) if state not in _UNCOMMITTED])
+        self._count += matches.table.size
+        self._left_out += len(states) - matches.table.size
+        if self._kind == "jsonl":
+            return _lines(matches)
+        return self._csv(_columns(matches, self._kind)) if matches.table.size else b""
 
-    def _csv(self, rows: Iterable[Iterable[object]]) -> bytes:
-        text = io.StringIO()
-        csv.writer(text, delimiter=_SEPARATORS[self._kind], quoting=csv.QUOTE_ALL).writerows(rows)
-        return text.getvalue().encode(errors="backslashreplace")
+    def _csv(self, columns: Sequence[Iterable[str]]) -> bytes:
+        """Quote each cell, as in RFC 4180. The module `csv` takes five times as long."""
+        rows = map(f'"{_SEPARATORS[self._kind]}"'.join, zip(*columns, strict=True))
+        return ('"' + '"\r\n"'.join(rows) + '"\r\n').encode(errors="backslashreplace")
 
 
-def _line(found: Found) -> bytes:
-    def decoded(shown: Shown | None) -> str | None:
-        return shown.text if shown and shown.format not in ("text", "hex") else None
+def _lines(matches: Matches) -> bytes:
+    def decoded(part: str) -> list[str | None]:
+        if matches.is_plain_text(part):
+            return []
+        pairs = zip(*matches.texts(part), strict=True)
+        return [None if kind in ("text", "hex") else text for kind, text in pairs]
 
-    return line_of(
-        found.record,
-        transaction=found.transaction,
-        key_decoded=decoded(found.key),
-        value_decoded=decoded(found.value),
+    return lines_of(
+        matches.table,
+        transaction=matches.table.transactions,
+        key_decoded=decoded("key"),
+        value_decoded=decoded("value"),
     )
 
 
-def _cell(text: str | None) -> str:
+def _cells(texts: Iterable[str | None]) -> list[str]:
     """The apostrophe keeps a spreadsheet from reading a formula, a number or a date."""
-    return "" if text is None else f"'{text}"
+    return ["" if text is None else "'" + text.replace('"', '""') for text in texts]
 
 
 def _number_cell(text: str, kind: str) -> str:
     """A number stays one, unless a spreadsheet would drop digits of an integer, such as an id."""
     is_integer = text.lstrip("-").isdecimal()
     if not text[-1].isdecimal() or (is_integer and len(text.lstrip("-")) > _MAX_DIGITS):
-        return _cell(text)
+        return _cells([text])[0]
 
     # Spreadsheets expect semicolons between cells where numbers have a decimal comma.
     return text if kind == "csv" else text.replace(".", ",")
 
 
-def _row(found: Found, kind: str) -> list[object]:
-    record, moment = found.record, str(found.record.timestamp)
-    with contextlib.suppress(OverflowError):
-        moment = (_EPOCH + timedelta(milliseconds=record.timestamp)).isoformat("T", "milliseconds")
-    headers = "\n".join(f"{name}={part.text if part else 'null'}" for name, part in found.headers)
-    texts = [
-        moment.replace("+00:00", "Z") if record.timestamp >= 0 else None,
-        found.key and found.key.text,
-        found.value and found.value.text,
-        headers or None,
+def _time_cell(timestamp_ms: int) -> str:
+    if timestamp_ms < 0:
+        return ""
+    try:
+        moment = _EPOCH + timedelta(milliseconds=timestamp_ms)
+    except OverflowError:
+        return f"'{timestamp_ms}"
+    return f"'{moment.isoformat('T', 'milliseconds')}Z"
+
+
+def _headers_text(headers: Sequence[tuple[str, str, str | None]]) -> str:
+    return "\n".join([f"{name}={'null' if text is None else text}" for name, _, text in headers])
+
+
+def _columns(matches: Matches, kind: str) -> list[Iterable[str]]:
+    """Return the cells of each column, without the quotes around them."""
+    table = matches.table
+    own_rows = [
+        [
+            _number_cell(text, kind) if text and at in numeric else _cells([text])[0]
+            for at, text in enumerate(texts)
+        ]
+        for texts, numeric in matches.rows
     ]
-    columns = [
-        _number_cell(text, kind) if text and at in found.numeric_columns else _cell(text)
-        for at, text in enumerate(found.columns)
+    return [
+        once_each(str, table.partitions),
+        map(repr, table.offsets),
+        once_each(_time_cell, table.timestamps),
+        _cells(matches.texts("key").texts),
+        _cells(matches.texts("value").texts),
+        _cells([_headers_text(each) if each else None for each in matches.header_texts()]),
+        table.transactions,
+        *zip(*own_rows, strict=True),
     ]
-    return [record.partition, record.offset, *map(_cell, texts), found.transaction, *columns]
 
 
 class Exports:

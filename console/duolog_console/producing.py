@@ -18,8 +18,7 @@ from duolog.admin.batches import MAX_BATCH_BYTES
 from duolog_cluster.operations.own_state import losses_of_writing
 from duolog_cluster.operations.plans import ChangePlan, require_unchanged
 from duolog_cluster.operations.records.dead_letters import origin_of
-from duolog_cluster.operations.records.selection import Found
-from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Shown, format_of
+from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Found, Shown, format_of
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
 from duolog_registry.serde import Framed, framed

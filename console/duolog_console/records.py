@@ -11,8 +11,10 @@ from aiohttp import web
 
 from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
-from duolog_cluster.operations.records.scan import Query, Scan, Unread
-from duolog_cluster.operations.records.selection import Found, Selection, View
+from duolog_cluster.operations.records.scan import Query, Scan
+from duolog_cluster.operations.records.selection import Selection, View
+from duolog_cluster.operations.records.texts import Found
+from duolog_cluster.operations.records.windows import Unread
 from duolog_cluster.operations.samples import calls_of, read_gaps, read_offsets
 from duolog_registry.schemas import Json
 
@@ -144,15 +146,17 @@ def _preview(found: Found, view: View) -> Json:
 
 
 async def _scan(call: Call) -> Any:
+    topic = await call.topic()
     query = Query(
-        (await call.topic()).name,
+        topic.name,
         is_backward=call.get("from", str) in ("newest", "live"),
         limit=max(call.number("limit", _PAGE, _PAGE), 1),
         start_ms=start_ms_of(call),
     )
     unread = unread_of(call)
     selection = Selection(call.schemas.serde, call.child, await view_of(call, _PREVIEW_LENGTH))
-    found, unread = await Scan(call.brokers, selection, query).step(unread)
+    owner = call.monitor, topic.topic_id  # each visitor has a monitor of its own
+    found, unread = await Scan(call.brokers, selection, query).step(unread, call.leftovers, owner)
     rows = await asyncio.to_thread(list, (_preview(each, selection.view) for each in found))
     return {"rows": rows, "unread": rows_of(unread), "notes": list(selection.notes)}
 

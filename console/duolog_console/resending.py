@@ -68,7 +68,7 @@ async def _step(call: Call, *, may_write: bool) -> Json:
     planner = CopyPlanner(call.brokers, await read_facts(call.brokers, source), options)
     await planner.start()
     await planner.add(records)
-    plan, tally = await planner.plan(scan.codecs), planner.tally
+    plan, tally = await planner.plan(scan.reader.codecs), planner.tally
     accepted = {tuple(row) for row in call.rows("accepted", str, str)}
     is_held = may_write and any((x.kind, x.topic) not in accepted for x in plan.warnings)
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from duolog import AuthenticationFailedError
 from duolog_cluster.operations.cluster_state import reason_of
 from duolog_cluster.operations.plans import ConsentError, StateChangedError
-from duolog_cluster.operations.records.scan import Scan
+from duolog_cluster.operations.records.scan import Leftovers, Scan
 from duolog_cluster.operations.records.selection import Selection
 from duolog_cluster.operations.server_controls import ServerControls
 from duolog_protocol.errors import BadVersionError
@@ -85,6 +85,7 @@ class _Console:
         context: Context,
     ) -> None:
         self._context = context
+        self._leftovers = Leftovers()
         self._logins, self._worker, self._visitors = logins, worker, visitors
         self._is_read_only = is_read_only
         self._faults = faults.Faults(controls) if controls and not is_read_only else None
@@ -186,7 +187,7 @@ class _Console:
             schemas = Schemas(self._registry, brokers, self._worker)
             client = self._logins.arguments(visitor.credentials)
             result = await handler(
-                Call(given.values, brokers, monitor, schemas, self._child, client)
+                Call(given.values, brokers, monitor, schemas, self._child, self._leftovers, client)
             )
         if name in ("user/set", "user/delete"):
             self._visitors.log_out_user(given.text("name"))

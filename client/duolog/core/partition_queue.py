@@ -289,7 +289,7 @@ class PartitionQueue:
                 # it arrived before an earlier batch, which is retried first
                 batch.retry_at_ms = now_ms
             return self.settle()
-        if code in _SPLITTABLE and batch.record_count > 1:
+        if code in _SPLITTABLE and len(batch.handles) > 1:  # an encoded batch has one future
             at = self.numbered.index(batch)
             first, second = batch.split()
             self.has_split = True

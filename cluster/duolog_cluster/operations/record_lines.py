@@ -16,11 +16,14 @@ import base64
 import json
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain, islice, repeat
 from typing import Any, Final, NamedTuple
 
 from duolog import Error
 from duolog_protocol.batches.record_decoding import Record
+
+from .records.tables import RecordTable, header_columns, once_each
 
 MAX_JSON_LINE_BYTES: Final = 16 << 20
 _CONTROL_AS_INVALID: Final = bytes(
@@ -52,20 +55,50 @@ def as_text(data: bytes) -> str | None:
         return None
 
 
-def line_of(record: Record, **information: str | None) -> bytes:
-    """Return the line of a record with its line feed. Empty `information` is left out."""
-    # Formatting the fields one by one takes a third of the time of a dict and `json.dumps`.
-    headers = [f'{{"name":{_quoted(name)},{_field("value", x)}}}' for name, x in record.headers]
-    more = [f',"{name}":{_quoted(text)}' for name, text in information.items() if text]
-    line = (
-        f'{{"topic":{_quoted(record.topic)},"partition":{record.partition},'
-        f'"offset":{record.offset},"timestamp":{record.timestamp},{_field("key", record.key)},'
-        f'{_field("value", record.value)},"headers":[{",".join(headers)}]{"".join(more)}}}'
-    )
-    if not line.isascii():  # some programs also end lines at these characters
+def as_texts(column: Sequence[bytes | None]) -> Sequence[str | None] | None:
+    """Return `as_text` of many keys or values at once; None if one of them is no text."""
+    present = list(filter(None, column))
+    if b"\xff" in b"".join(present).translate(_CONTROL_AS_INVALID):
+        return None
+    try:
+        if len(present) == len(column):
+            return list(map(bytes.decode, present))
+        return [None if data is None else data.decode() for data in column]
+    except UnicodeDecodeError:
+        return None
+
+
+def lines_of(table: RecordTable, **information: Sequence[str | None]) -> bytes:
+    """Return the lines of records, each with its line feed. Empty `information` is left out."""
+    if not table.size:
+        return b""
+
+    # Working on whole columns takes a tenth of the time of a dict and `json.dumps` for each line.
+    pieces: list[Iterable[str]] = [
+        once_each(lambda topic: f'{{"topic":{_quoted(topic)},"partition":', table.topics),
+        once_each(lambda partition: f'{partition},"offset":', table.partitions),
+        map(repr, table.offsets),
+        once_each(lambda timestamp: f',"timestamp":{timestamp},', table.timestamps),
+        *_fields("key", table.keys),
+        repeat(","),
+        *_fields("value", table.values),
+        repeat(',"headers":['),
+        _headers(table),
+        repeat("]"),
+    ]
+    for name, texts in information.items():
+        if any(texts):
+            pieces.append([f',"{name}":{_quoted(text)}' if text else "" for text in texts])
+    lines = "".join(chain.from_iterable(zip(*pieces, repeat("}\n"))))
+    if not lines.isascii():  # some programs also end lines at these characters
         for each in "\x85\u2028\u2029":
-            line = line.replace(each, f"\\u{ord(each):04x}")
-    return line.encode(errors="backslashreplace") + b"\n"
+            lines = lines.replace(each, f"\\u{ord(each):04x}")
+    return lines.encode(errors="backslashreplace")
+
+
+def line_of(record: Record) -> bytes:
+    """Return the line of one record."""
+    return lines_of(RecordTable.of([record]))
 
 
 def entry_of(line: str) -> Entry:
@@ -95,6 +128,25 @@ def is_entry(line: bytes) -> bool:
     return (
         re.match(rb'{"topic":"[^"]*","partition":\d+,"offset":\d+,"timestamp":', line) is not None
     )
+
+
+def _headers(table: RecordTable) -> Iterable[str]:
+    names, values = header_columns(table.headers)
+    if not names:
+        return repeat("")
+    starts = once_each(lambda name: f'{{"name":{_quoted(name)},', names)
+    objects = map("".join, zip(starts, *_fields("value", values), repeat("}")))
+    return map(",".join, map(islice, repeat(objects), map(len, table.headers)))
+
+
+def _fields(name: str, column: Sequence[bytes | None]) -> list[Iterable[str]]:
+    """Return columns of pieces which form `_field` of each key or value."""
+    texts: Any = as_texts(column)
+    if texts is None:
+        return [map(_field, repeat(name), column)]
+    if all(texts):
+        return [repeat(f'"{name}":'), map(_quoted, texts)]
+    return [repeat(f'"{name}":'), ["null" if text is None else _quoted(text) for text in texts]]
 
 
 def _field(name: str, data: bytes | None) -> str:

@@ -19,7 +19,8 @@ from duolog.admin import Admin
 from duolog.values import ConsumerRecord
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli.common import table
-from duolog_cluster.cli.records.consume import formatter
+from duolog_cluster.cli.records.record_format import formatter
+from duolog_cluster.operations.records.tables import RecordTable
 from duolog_protocol.errors import ConfigError
 
 from .shell_support import Shell
@@ -274,12 +275,12 @@ RECORD = ConsumerRecord(
     ],
 )
 def test_the_format_supports_the_tokens_of_kcat(text: str, expected: bytes) -> None:
-    assert formatter(text)(RECORD) == expected
+    assert formatter(text)(RecordTable.of([RECORD])) == expected
 
 
 def test_null_keys_and_values_differ_from_empty_ones() -> None:
     nothing = RECORD._replace(key=None, value=None, headers=())
-    assert formatter("%k|%K|%s|%S|%h")(nothing) == b"|-1||-1|"
+    assert formatter("%k|%K|%s|%S|%h")(RecordTable.of([nothing])) == b"|-1||-1|"
 
 
 @pytest.mark.parametrize("text", ["%z", r"\q", "%", "ends with \\"])

@@ -17,7 +17,7 @@ from duolog.admin.batches import Brokers
 from duolog_cluster.operations.records.copy_routes import PARTITIONERS
 from duolog_cluster.operations.records.copying import Copier
 from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
-from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.record_decoding import decode_columns
 
 pytestmark = [pytest.mark.slow, pytest.mark.one_loop]
 READERS = Path(__file__).parent / "plain_readers"
@@ -192,12 +192,12 @@ async def test_a_copy_reports_what_it_cannot_read_or_return(duolog, monkeypatch)
         await producer.send_and_wait("t", b"good", b"k", headers=origin)
 
     def decode(*arguments, **keywords):
-        records = decode_records(*arguments, **keywords)
-        if records[0].value == b"damaged":
+        columns = decode_columns(*arguments, **keywords)
+        if columns.values[0] == b"damaged":
             raise CorruptBatchError("damaged batch")
-        return records
+        return columns
 
-    monkeypatch.setattr("duolog_cluster.operations.records.scan.decode_records", decode)
+    monkeypatch.setattr("duolog_cluster.operations.records.windows.decode_columns", decode)
     preview = await duolog.try_("topic", "copy", "t", "--to-origin", "--dry-run")
     assert "Partition 0: skipped" in preview.errors
     stopped = await duolog.try_("topic", "copy", "t", "--to-origin")

@@ -6,8 +6,8 @@ from duolog import ConfigError
 from duolog_cluster.cli.records.committed_records import parse_ranges
 from duolog_cluster.operations.records.merging import merged_by_time
 from duolog_cluster.operations.records.receipts import Receipts
-from duolog_cluster.operations.records.scan import Unread
 from duolog_cluster.operations.records.selection import TimeRange
+from duolog_cluster.operations.records.windows import Unread
 from duolog_protocol.batches.record_decoding import Record
 
 pytestmark = pytest.mark.one_loop

@@ -5,7 +5,8 @@ import random
 import pytest
 
 from duolog import Error
-from duolog_cluster.operations.record_lines import entry_of, is_entry, line_of
+from duolog_cluster.operations.record_lines import entry_of, is_entry, lines_of
+from duolog_cluster.operations.records.tables import RecordTable
 from duolog_protocol.batches.record_decoding import Record
 
 
@@ -19,7 +20,9 @@ def test_random_records_return_unchanged():
     for n in range(1000):
         headers = [(rng.choice(["", "a", "\x85"]), data()) for _ in range(n % 3)]
         record = Record("t", n, 0, n, 0, data(), data(), headers)
-        (line,) = line_of(record, value_decoded="ignored").decode().splitlines()
+        (line,) = (
+            lines_of(RecordTable.of([record]), value_decoded=["ignored"]).decode().splitlines()
+        )
         assert is_entry(line.encode())
         assert entry_of(line) == (record.key, record.value, headers, n, n)
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING
-
-from duolog import ConsumerRecord
 
 from ...extras import require
 from ..common.cluster_choice import OTHER_SOURCES
@@ -17,6 +15,7 @@ if TYPE_CHECKING:
     from duolog_registry.serde import Serde
 
     from ...operations.records.schema_copy import Registries
+    from ...operations.records.tables import RecordTable
 
 
 def add_registry(to: argparse.ArgumentParser) -> None:
@@ -56,20 +55,22 @@ async def registries_for(source_url: str, target_url: str) -> AsyncIterator[Regi
         yield Registries(source, target, serde)
 
 
-async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:
+async def decoded(serde: Serde, table: RecordTable) -> RecordTable:
     """Replace the keys and values that have a schema by JSON, and report values that fail."""
-    from duolog_registry.serde import framed
+    from ...operations.records.selection import frames_of
 
-    keys = [framed(each.key, each.headers, is_key=True) for each in records]
-    values = [framed(each.value, each.headers) for each in records]
-    found = await serde.decode(keys + values)
-    texts = {part: each.text.encode() for part, each in found.items() if each.text is not None}
-    parts = list(zip(records, keys, values, strict=True))
-    failed = [(each, found[value]) for each, _, value in parts if value and value not in texts]
-    for each, result in failed[:3]:
-        place = f"offset {each.offset} of partition {each.partition}"
-        say(f"{place} is printed undecoded: {result.problem}")
-    return [
-        each._replace(key=texts.get(key, each.key), value=texts.get(value, each.value))
-        for each, key, value in parts
-    ]
+    columns = {"key": table.keys, "value": table.values}
+    for part, column in columns.items():
+        frames = frames_of(table, part)
+        if not frames:
+            continue
+        results = list(map((await serde.decode(frames)).get, frames))
+        columns[part] = [
+            data if result is None or result.text is None else result.text.encode()
+            for data, result in zip(column, results, strict=True)
+        ]
+        failed = [(at, x.problem) for at, x in enumerate(results) if x and x.text is None]
+        for at, problem in failed[:3] if part == "value" else ():
+            place = f"offset {table.offsets[at]} of partition {table.partitions[at]}"
+            say(f"{place} is printed undecoded: {problem}")
+    return table._replace(keys=columns["key"], values=columns["value"])

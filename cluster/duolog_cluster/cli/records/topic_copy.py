@@ -6,8 +6,10 @@ A copy reads its records twice: first for the plan, then to write them.
 from __future__ import annotations
 
 import argparse
+from collections import deque
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 from duolog import AuthorizationError
@@ -26,6 +28,7 @@ from ...operations.records.copy_routes import PARTITIONERS, CopyOptions
 from ...operations.records.copying import Copier, copier_of
 from ...operations.records.schema_copy import PARTS, Registries, SchemaCopy
 from ...operations.records.topic_clone import Clone, plan_clone
+from ...operations.records.windows import Batch
 from ..admin.layout import retried
 from ..common.consent import carry_out
 from ..common.notices import say, warn
@@ -154,6 +157,10 @@ async def _has_topic(admin: Brokers, name: str, topic_id: str) -> bool:
     return bool(topic_id) and topic.topic_id == topic_id
 
 
+class _HasSchemasError(Exception):
+    """Ends the reading of whole batches, because a schema's id may have to change."""
+
+
 class _CopyRun:
     """One run of the command: `check`, and then `print_plan` or `apply`."""
 
@@ -199,15 +206,36 @@ class _CopyRun:
         await self._find_target(is_elsewhere=is_elsewhere)
         for gap in await planner.gaps(self._records.admin):
             warn(gap)
-        scan = await self._records.read("checking", add)
+        if not await self._check_batches(has_other_registry=has_other_registry):
+            await self._records.read("checking", add)
         self._records.say_notes()
-        self._plan = await planner.plan(scan.codecs)
+        self._plan = await planner.plan(self._records.reader.codecs)
 
         # A command in a remedy must reach the target's cluster, and not the source's.
         self._losses = [render(warning.text, self._context) for warning in self._plan.warnings]
         self._losses += [loss for name in planner.targets for loss in losses_of_writing(name)]
         if self._schemas.is_needed:
             await self._check_schemas()
+
+    async def _check_batches(self, *, has_other_registry: bool) -> bool:
+        """Plan a copy that changes no record. Returns False if this one may."""
+        planner, reader = self._planner, self._records.reader
+        if not (self._records.has_whole_batches and planner.unchanged_target):
+            return False
+
+        async def add(batches: deque[Batch]) -> None:
+            for batch in batches:
+                if has_other_registry and self._schemas.concerns(reader.table_of(batch)):
+                    raise _HasSchemasError
+                if not planner.add_batch(batch):
+                    await planner.add(reader.table_of(batch).records())
+
+        try:
+            await self._records.read_batches("checking", add)
+        except _HasSchemasError:
+            planner.start_over()
+            return False
+        return True
 
     def _topic_for(self, record: Record) -> str:
         return self._planner.options.topic_for(record) or ""
@@ -297,9 +325,14 @@ class _CopyRun:
             if not self._planner.options.repeats:
                 say("the copy has stopped; to continue it, repeat the command")
 
+        is_unchanged = self._records.has_whole_batches and not self._schemas.is_needed
         try:
             with before_termination(report_stop):
-                await self._records.read("copying", send, is_merged=self._plan.is_merged)
+                if is_unchanged and copier.takes_batches:
+                    send_batches = partial(copier.send_batches, reader=self._records.reader)
+                    await self._records.read_batches("copying", send_batches)
+                else:
+                    await self._records.read("copying", send, is_merged=self._plan.is_merged)
                 await copier.flush()
         except BaseException:
             report_stop()

@@ -23,6 +23,7 @@ from ...cli.common.waiting import PATIENCE_S, connected
 from ...cli.interrupts import cancel_on_termination
 from ...cli.output import printable_bytes
 from ...cli.records.consume import print_next
+from ...operations.records.tables import RecordTable
 from .arguments import (
     ScriptParser,
     arguments_for,
@@ -130,11 +131,11 @@ async def _consume(
     limit = None if options.max_messages < 0 else options.max_messages
     idle_s = math.inf if options.timeout_ms < 0 else options.timeout_ms / 1000
 
-    async def show(records: Sequence[ConsumerRecord]) -> bytes:
+    async def show(table: RecordTable) -> bytes:
         nonlocal count, end
-        lines = b"".join(map(line_of, records))
-        if records:
-            count, end = count + len(records), clock() + idle_s
+        lines = b"".join([line_of(ConsumerRecord(*record)) for record in table.records()])
+        if table.size:
+            count, end = count + table.size, clock() + idle_s
         return lines
 
     if options.timeout_ms >= 0:

@@ -38,6 +38,8 @@ def batches_of(fetched: kb.FetchPartitionResponse) -> Iterator[tuple[int, BatchH
         while coming and coming[-1].first_offset <= header.last_offset:
             aborted.add(coming.pop().producer_id)
         yield at, header, header.is_transactional and header.producer_id in aborted
+        if not header.is_control:
+            continue
         with contextlib.suppress(CorruptBatchError):
             if (marker := decode_marker(fetched.records, at, header)) and not marker.is_committed:
                 aborted.discard(header.producer_id)

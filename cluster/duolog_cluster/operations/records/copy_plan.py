@@ -51,6 +51,8 @@ class Survey:
 
     count: int = 0
     keyless_count: int = 0
+    untimed_count: int = 0
+    """Number of copies that get the current time."""
     size_bytes: int = 0
     largest_bytes: int = 0
     largest_place: str = ""
@@ -86,11 +88,28 @@ class Survey:
         """Count what `storage_warnings` needs, for at least one record."""
         self.count += len(sizes)
         self.keyless_count += keys.count(None)
+        self.untimed_count += timestamps.count(None)
         self.size_bytes += sum(sizes)
         if (largest_bytes := max(sizes)) > self.largest_bytes:
             self.largest_bytes = largest_bytes
             self.largest_place = place_at(sizes.index(largest_bytes))
 
+        self._add_times(timestamps)
+
+    def count_batch(self, count: int, oldest_ms: int, newest_ms: int) -> None:
+        """Count copies whose keys and sizes can cause no warning."""
+        self.count += count
+        self._add_times((oldest_ms, newest_ms))
+
+    def may_have_refusals(self, target: TopicFacts, now_ms: int) -> bool:
+        """Return whether `may_be_refused` holds for any of the copies."""
+        times = [ms for ms in (self.oldest_ms, self.newest_ms) if ms is not None]
+        if any(target.refuses_timestamp(ms, now_ms) for ms in times):
+            return True
+        lacks_keys = target.is_compacted and self.keyless_count > 0
+        return lacks_keys or self.largest_bytes > target.max_message_bytes
+
+    def _add_times(self, timestamps: Iterable[int | None]) -> None:
         known = [ms for ms in {self.oldest_ms, self.newest_ms, *timestamps} if ms is not None]
         self.oldest_ms = min(known, default=None)
         self.newest_ms = max(known, default=None)

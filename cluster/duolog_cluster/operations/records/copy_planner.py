@@ -23,12 +23,14 @@ from ..plans import listed
 from ..resets import offsets_at
 from ..samples import count_offsets
 from .batches import next_records
-from .copy_plan import CopyPlan, CopyTarget, plan_copy
-from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, route
+from .copy_plan import CopyPlan, CopyTarget, Survey, plan_copy
+from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, keeps_records, route
 from .dead_letters import FailedRecord, failed_record_of
 from .receipts import TRANSACTIONAL_ID_PREFIX, Receipts, read_receipts
-from .scan import Query, Scan, Unread
+from .scan import Query, Scan
 from .selection import Selection
+from .whole_batches import summary_of
+from .windows import Batch, Unread
 
 _SAMPLED_PARTITIONS: Final = 8
 _SAMPLED_OFFSETS: Final = 20
@@ -60,6 +62,13 @@ async def read_facts(admin: Brokers, name: str) -> TopicFacts:
         described = (await admin.describe_configs(name))[name]
         settings = {key: each.value for key, each in described.items() if each.value is not None}
     return TopicFacts(name, len(topic.partitions), settings, topic.topic_id)
+
+
+def count_copied(batch: Batch, target: TopicFacts, receipts: Receipts | None) -> int:
+    """Return how many of the wanted offsets of a batch have a receipt."""
+    if receipts is None:
+        return 0
+    return receipts.count_in(target.topic_id, batch.tp.partition, range(batch.start, batch.end))
 
 
 @dataclass
@@ -178,6 +187,41 @@ class CopyPlanner:
             self.tally.count += len(routed_records)
         return copies
 
+    @property
+    def unchanged_target(self) -> CopyTarget | None:
+        """The target, if the records keep their fields and partitions there."""
+        target = self.targets.get(self.options.target or "")
+        is_unchanged = target is not None and keeps_records(self.source, target.facts, self.options)
+        return target if is_unchanged else None
+
+    def add_batch(self, batch: Batch) -> bool:
+        """Count a batch for `unchanged_target`. Returns False if `add` must see its records."""
+        target, count = self.unchanged_target, batch.header.records_count
+        assert target is not None, self.options
+        facts = target.facts
+        if earlier_count := count_copied(batch, facts, self._receipts):
+            if earlier_count < batch.end - batch.start or not batch.is_whole:
+                return False
+            self.tally.earlier_count += count
+            return True
+
+        if facts.has_retention and facts.limit("retention.bytes") is not None:
+            return False  # the plan adds up the sizes of the records
+        summary = summary_of(batch)
+        if summary is None or summary.largest_bytes > facts.max_message_bytes:
+            return False
+        if summary.lacks_key and facts.is_compacted:
+            return False
+        target.copies.count_batch(count, summary.oldest_ms, summary.newest_ms)
+        self.tally.count += count
+        return True
+
+    def start_over(self) -> None:
+        """Forget the records that were added for `unchanged_target`."""
+        self.tally = CopyTally()
+        for target in self.targets.values():
+            target.copies = Survey()
+
     def _origin(self, record: Record) -> str:
         return self.options.topic_for(record) or ""
 
@@ -248,10 +292,10 @@ class CopyPlanner:
         scan = Scan(self.admin, Selection.of_everything(), Query(target.facts.name))
         has_records = False
         async for group in scan.everything(tails):
-            for each in group:
-                target.placement.add(each.record, target.facts.partitions_count)
-                has_records |= each.transaction not in ("aborted", "unstable")
-        target.codecs = frozenset(scan.codecs)
+            for record in group.table.records():
+                target.placement.add(record, target.facts.partitions_count)
+            has_records |= not {"", "committed"}.isdisjoint(group.table.transactions)
+        target.codecs = frozenset(scan.reader.codecs)
         if not has_records and not await self._has_committed_records(target):
             target.offsets_count = 0  # it has only what a killed copy has left
 

@@ -120,6 +120,13 @@ def _kept_partition(
     return named if named is not None and named < target.partitions_count else None
 
 
+def keeps_records(source: TopicFacts, target: TopicFacts, options: CopyOptions) -> bool:
+    """Return whether `route` leaves each record that has a timestamp as it is, and where it is."""
+    keeps_partitions = source.partitions_count == target.partitions_count
+    keeps_fields = options.keeps_partitions and options.keeps_timestamps
+    return bool(options.target) and keeps_partitions and keeps_fields
+
+
 def may_be_refused(routed: RoutedRecord, target: TopicFacts, now_ms: int) -> bool:
     """Return whether a setting of the target speaks against a copy."""
     if target.is_compacted and routed.record.key is None:

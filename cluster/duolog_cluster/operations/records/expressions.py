@@ -5,10 +5,10 @@ The console runs this in its child process, which limits the CPU time of an expr
 
 from __future__ import annotations
 
-import contextlib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import repeat
 from typing import Any, Final
 
 import jmespath
@@ -22,9 +22,8 @@ _WRONG_TYPE: Final = (exceptions.JMESPathTypeError, TypeError)
 """Records of one topic differ, so these errors concern only one record."""
 _CHAINS: Final = re.compile("subexpression|index_expression|pipe|flatten|.*projection")
 """Types of nodes in which only the first child sees the record."""
+_decode: Final = json.JSONDecoder().decode
 
-Shown = Sequence[str] | None
-"""The format and the text of a key, a value or a header."""
 Row = tuple[list[str | None], list[int]]
 """The texts of a record's columns, and the places of those that are numbers."""
 
@@ -68,44 +67,54 @@ def _first_names(node: Any) -> Iterator[str]:
 
 
 def evaluate(
-    condition: str, columns: Sequence[str], records: Sequence[Any], max_length: int
-) -> tuple[list[Row | None], bool]:
-    """Return the columns of each record (None without a match), and whether a type was wrong."""
-    test = jmespath.compile(condition or "@")
-    compiled = list(map(jmespath.compile, columns))
-    has_wrong_types = False
-    interpreter = visitor.TreeInterpreter()  # `search` would build one for each record
+    condition: str, columns: Sequence[str], fields: Mapping[str, Any], max_length: int
+) -> tuple[tuple[list[int], list[Row]], bool]:
+    """Return the places of the matches and their columns, and whether a type was wrong.
 
-    def result(expression: Any, document: Any) -> Any:
+    `fields` has a list for each field of the records. Keys and values are a list of formats and a
+    list of texts, and a header is its name, format and text.
+    """
+    test = jmespath.compile(condition or "`true`").parsed
+    trees = [jmespath.compile(each).parsed for each in columns]
+    has_wrong_types = False
+    visit = visitor.TreeInterpreter().visit  # `search` would build one for each record
+
+    def result(tree: Any, document: Any) -> Any:
         nonlocal has_wrong_types
         try:
-            return interpreter.visit(expression.parsed, document)
+            return visit(tree, document)
         except _WRONG_TYPE:
             has_wrong_types = True
             return None
 
-    found: list[Row | None] = []
-    for key, value, headers, *numbers in records:
-        named = {name: _parsed(shown) for name, shown in headers}
-        document = dict(zip(_FIELDS, (_parsed(key), _parsed(value), named, *numbers), strict=True))
+    places: list[int] = []
+    rows: list[Row] = []
+    parsed = [zip(repeat(name), _parsed_field(name, column)) for name, column in fields.items()]
+    for at, document in enumerate(map(dict, zip(*parsed, strict=True))):
         outcome = result(test, document)
         if outcome or type(outcome) in (int, float):  # in JMESPath, 0 is true
-            cells = [result(each, document) for each in compiled]
-            numeric = [at for at, cell in enumerate(cells) if type(cell) in (int, float)]
-            found.append(([_text(cell, max_length) for cell in cells], numeric))
-        else:
-            found.append(None)
-    return found, has_wrong_types
+            cells = [result(tree, document) for tree in trees]
+            numeric = [n for n, cell in enumerate(cells) if type(cell) in (int, float)]
+            places.append(at)
+            rows.append(([_text(cell, max_length) for cell in cells], numeric))
+    return (places, rows), has_wrong_types
 
 
-def _parsed(shown: Shown) -> Any:
-    if shown is None:
-        return None
-    kind, text = shown
-    if kind not in ("text", "hex") or text.lstrip()[:1] in ("{", "["):
-        with contextlib.suppress(ValueError, RecursionError):
-            return json.loads(text)
-    return text
+def _parsed_field(name: str, column: Any) -> Iterable[Any]:
+    if name in ("key", "value"):
+        return map(_parsed, *column)
+    if name == "headers":
+        return ({name: _parsed(kind, text) for name, kind, text in each} for each in column)
+    return list(column)
+
+
+def _parsed(kind: str, text: str | None) -> Any:
+    if text is None or (kind in ("text", "hex") and text.lstrip()[:1] not in ("{", "[")):
+        return text
+    try:
+        return _decode(text)
+    except (ValueError, RecursionError):
+        return text
 
 
 def _text(value: Any, max_length: int) -> str | None:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Final
 
 from duolog_protocol.batches.record_decoding import Record
 
-from .scan import Scan, Unread, memory_bytes
+from .scan import Scan
+from .tables import memory_bytes
+from .windows import Unread
 
 _BUFFER_BYTES: Final = 32 << 20
 """Memory for the next records of all partitions. Each partition has room for at least one."""
 _GROUP_BYTES: Final = 1 << 20
 
 
-async def merged_by_time(scan: Scan, unread: Sequence[Unread]) -> AsyncIterator[list[Record]]:
+async def merged_by_time(scan: Scan, unread: Sequence[Unread]) -> AsyncGenerator[list[Record]]:
     """Yield the matches in groups, and update `unread`. Each partition keeps its own order."""
     share_bytes = _BUFFER_BYTES // max(len(unread), 1)
     buffers = [await _next_records(scan, each, share_bytes) for each in unread]

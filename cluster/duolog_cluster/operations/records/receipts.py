@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -77,17 +77,40 @@ class Receipts:
 
     def add(self, target_id: str, record: Record, failed: FailedRecord | None = None) -> None:
         """Note a record of the next transaction."""
-        number, at = divmod(record.offset, _BLOCK_OFFSETS)
-        block = target_id, record.partition, number
-        if block not in self._bits:
-            self._bits[block] = bytearray(_BLOCK_OFFSETS // 8)
-        self._bits[block][at >> 3] |= 1 << (at & 7)
-        self._changed_bits.add(block)
-
+        self._add_offset(target_id, record.partition, record.offset)
         if failed is not None:
             block = _block_of(target_id, failed)
             self._letters.setdefault(block, set()).add(failed.digest)
             self._changed_letters.add(block)
+
+    def count_in(self, target_id: str, partition: int, offsets: range) -> int:
+        """Return how many records of a range the target has."""
+        count = 0
+        for number, place, mask in _masks(offsets):
+            if bits := self._bits.get((target_id, partition, number)):
+                count += (int.from_bytes(bits[place], "little") & mask).bit_count()
+        return count
+
+    def add_offsets(self, target_id: str, partition: int, offsets: Sequence[int]) -> None:
+        """Note records of the next transaction by their increasing offsets."""
+        if offsets and offsets[-1] - offsets[0] >= len(offsets):
+            for offset in offsets:
+                self._add_offset(target_id, partition, offset)
+        elif offsets:
+            for number, place, mask in _masks(range(offsets[0], offsets[-1] + 1)):
+                bits = self._bits_to_change((target_id, partition, number))
+                new = int.from_bytes(bits[place], "little") | mask
+                bits[place] = new.to_bytes(place.stop - place.start, "little")
+
+    def _add_offset(self, target_id: str, partition: int, offset: int) -> None:
+        number, at = divmod(offset, _BLOCK_OFFSETS)
+        self._bits_to_change((target_id, partition, number))[at >> 3] |= 1 << (at & 7)
+
+    def _bits_to_change(self, block: _Block) -> bytearray:
+        if block not in self._bits:
+            self._bits[block] = bytearray(_BLOCK_OFFSETS // 8)
+        self._changed_bits.add(block)
+        return self._bits[block]
 
     def take_changes(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values that store what `add` has noted since the last call."""
@@ -113,6 +136,16 @@ class Receipts:
                 self._letters[block] = {digests[at : at + DIGEST_BYTES] for at in starts}
             case _:
                 raise ValueError("its key is unknown")
+
+
+def _masks(offsets: range) -> Iterator[tuple[int, slice, int]]:
+    """Yield the number of each block of a range, the bytes that it covers, and its bits in them."""
+    start = offsets.start
+    while start < offsets.stop:
+        number, at = divmod(start, _BLOCK_OFFSETS)
+        count = min(offsets.stop - start, _BLOCK_OFFSETS - at)
+        yield number, slice(at >> 3, (at + count + 7) >> 3), (1 << count) - 1 << (at & 7)
+        start += count
 
 
 def _block_of(target_id: str, failed: FailedRecord) -> _Block:

@@ -1,7 +1,8 @@
 """Reads and searches the records of a topic, in steps of bounded size.
 
 The caller remembers which ranges of offsets are still unread. In the console, each step is one HTTP
-request with these ranges, so its server keeps nothing between steps.
+request with these ranges. What a step has read beyond its last row waits in `Leftovers`, so that
+the next step need not examine it again. The result is the same without them.
 
 Steps merge the partitions by timestamp, and then by partition number. Each partition keeps its own
 order, so a record whose timestamp is out of order sorts with the record before it. A step returns a
@@ -14,45 +15,32 @@ import asyncio
 import contextlib
 import heapq
 import math
-from collections import Counter, deque
-from collections.abc import AsyncGenerator
-from dataclasses import dataclass
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, Hashable, Sequence
 from typing import Final, NamedTuple
 
-from duolog import Error, OffsetOutOfRangeError, TopicPartition
-from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
+from duolog import TopicPartition
+from duolog.admin.batches import Brokers
 from duolog.arguments import exact_ms
-from duolog.values import OffsetSpec
-from duolog_protocol.batches.batch_headers import CorruptBatchError
-from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.broker.broker_messages import FetchPartitionResponse
+from duolog_protocol.batches.record_decoding import Record
 
-from .batches import batches_of
-from .selection import Found, Selection
+from .selection import Matches, Selection
+from .tables import GROUP_RECORDS, RecordTable
+from .texts import Found
+from .windows import Batch, Unread, Window, WindowReader
 
 PARTITIONS_PER_STEP: Final = 32
-_STEP_BYTES: Final = 2 << 20
-_EXPORT_BYTES: Final = 512 << 10
-_DECODED_BYTES: Final = 8 << 20
+_STEP_BYTES: Final = 4 << 20
+_STEP_RECORDS: Final = 50_000
+"""Number of examined records after which a step ends."""
 _FIRST_SEARCH_SPAN: Final = 1000
 _FIRST_WIDE_SPAN: Final = 4
 """Among many partitions, the first read of each mostly serves to learn its next timestamp."""
 _MAX_TIME_MS: Final = 2**53
 """Later timestamps sort as this one, because a browser would round them."""
-
-
-@dataclass
-class Unread:
-    """The offsets of a partition that no step has examined."""
-
-    partition: int
-    start: int
-    end: int
-    span: int
-    """Number of offsets that the next step tries to read; 0 until a step has begun here."""
-    next_ms: int | None = None
-    """No unread match sorts before this time, in the direction of the scan. None if unknown."""
+_LEFTOVER_BYTES: Final = 96 << 20
+_LEFTOVER_SECONDS: Final = 60
 
 
 class Query(NamedTuple):
@@ -65,56 +53,26 @@ class Query(NamedTuple):
     is_committed_only: bool = False
 
 
-class _Window:
-    """Consecutive records of a partition, each with the state of its transaction."""
-
-    def __init__(self, start: int, wanted_end: int) -> None:
-        self.start = self.end = start
-        self.wanted_end = wanted_end
-        self.records: list[tuple[Record, str]] = []
-        self.problems: list[str] = []
-        self.codecs: Counter[str] = Counter()
-        self.is_beyond_end = False
-
-    def extend(self, found: FetchPartitionResponse, *, is_stable: bool) -> None:
-        data, size_bytes = bytes(found.records), 0
-        for at, header, is_aborted in batches_of(found):
-            if self.end >= self.wanted_end or size_bytes > _DECODED_BYTES:
-                return
-            state = ""
-            if header.is_transactional:
-                outcome = "aborted" if is_aborted else "committed"
-                state = outcome if is_stable else "unstable"
-            try:
-                batch = decode_records(
-                    data,
-                    at,
-                    topic=found.topic,
-                    partition=found.partition,
-                    start_offset=self.end,
-                    max_bytes=MAX_BATCH_BYTES,
-                )
-            except CorruptBatchError as error:
-                self.problems.append(f"Partition {found.partition}: skipped the {error}")
-            else:
-                batch = [each for each in batch if each.offset < self.wanted_end]
-                self.records += [(each, state) for each in batch]
-                size_bytes += sum(map(memory_bytes, batch))
-                if batch and not is_aborted:
-                    self.codecs[Codec(header.codec).name.lower()] += 1
-            self.end = min(header.next_offset, self.wanted_end)
-
-
 class _Cursor:
-    """The place of one partition in the merge of a step. It keeps its `Unread` up to date."""
+    """The place of one partition in the merge of a step. It keeps its `Unread` up to date.
+
+    Records move from the window's batches to a table, and then to the matches, or are dropped.
+    """
 
     def __init__(self, unread: Unread, *, is_backward: bool) -> None:
         self.unread = unread
         self._sign = -1 if is_backward else 1
-        self._matches: deque[tuple[int, Found]] = deque()
-        """The matches that were read and not yet taken, each with the time by which it sorts."""
-        self._after_window: tuple[int, int | None] = (0, None)
+        self.window = Window(0, 0)
+        self._table = RecordTable.of(())
+        """Decoded records, in the direction of the scan."""
+        self._examined_count = 0
+        self._decoded_bytes = 0
+        self._matches: deque[tuple[int, Matches, int]] = deque()
+        """Those that were not yet taken: the time by which each sorts, its group, and its place."""
+        self._after_matches: tuple[int, int | None] = (0, None)
         """The near end of the range, and its `next_ms`, once all matches are taken."""
+        self.may_change = False
+        """Whether the window has records of an open transaction."""
 
     def __lt__(self, other: _Cursor) -> bool:
         return self._rank() < other._rank()
@@ -128,31 +86,78 @@ class _Cursor:
     def has_match(self) -> bool:
         return bool(self._matches)
 
-    def load(self, window: _Window, matches: list[Found]) -> None:
-        """Continue with a window. Records that do not match also show how far time has come."""
-        assert not self._matches, self.unread
-        by_offset = {match.record.offset: match for match in matches}
-        time_ms = self.unread.next_ms
-        for record, _ in window.records[:: self._sign]:
-            if time_ms is None or self._sign * (record.timestamp - time_ms) > 0:
-                time_ms = max(min(record.timestamp, _MAX_TIME_MS), -_MAX_TIME_MS)
-            if record.offset in by_offset:
-                self._matches.append((time_ms, by_offset[record.offset]))
+    @property
+    def has_unexamined(self) -> bool:
+        return bool(self.window.batches) or self._examined_count < self._table.size
 
-        self._after_window = (window.start if self._sign < 0 else window.end, time_ms)
-        self._advance()
+    def memory_bytes(self) -> int:
+        """Estimate the memory that a cursor keeps in use."""
+        if not self._decoded_bytes:
+            groups = [self._matches[0][1].table] if self._matches else []
+            self._decoded_bytes = sum(each.memory_bytes() for each in (self._table, *groups))
+        return self.window.size_bytes + self._decoded_bytes
 
-    def take(self) -> Found:
-        _, match = self._matches.popleft()
+    def load(self, window: Window) -> None:
+        """Continue with a window."""
+        assert not (self.has_match or self.has_unexamined), self.unread
+        self.window = window
+        self.may_change = any(batch.transaction == "unstable" for batch in window.batches)
+
+    async def examine(self, reader: WindowReader, selection: Selection, count: int) -> int:
+        """Find the matches among up to `count` further records, and return their number.
+
+        Records that do not match also show how far time has come.
+        """
+        assert not self.has_match, self.unread
+        is_backward, window = self._sign < 0, self.window
+        if self._examined_count == self._table.size and window.batches:
+            self._table = await asyncio.to_thread(
+                reader.decode, window.batches, is_backward=is_backward
+            )
+            self._examined_count = 0
+        group = self._table.sliced(self._examined_count, self._examined_count + count)
+        self._examined_count += group.size
+        if self._examined_count == self._table.size:
+            self._table, self._examined_count = RecordTable.of(()), 0
+        self._decoded_bytes = 0
+
+        matches = await selection.of(group)
+        time_ms, passed = self.unread.next_ms, 0
+        for at, place in enumerate(matches.places):
+            time_ms = self._latest(time_ms, group.timestamps[passed : place + 1])
+            passed = place + 1
+            self._matches.append((time_ms, matches, at))
+        if passed < group.size:
+            time_ms = self._latest(time_ms, group.timestamps[passed:])
+
+        if not self.has_unexamined:
+            offset = window.start if is_backward else window.end
+            window.size_bytes = 0
+        elif group.size:
+            offset = group.offsets[-1] if is_backward else group.offsets[-1] + 1
+        else:
+            offset = self.unread.end if is_backward else self.unread.start
+        self._after_matches = offset, time_ms
         self._advance()
-        return match
+        return group.size
+
+    def _latest(self, time_ms: int | None, timestamps: Sequence[int]) -> int:
+        latest = min if self._sign < 0 else max
+        new_ms = max(min(latest(timestamps), _MAX_TIME_MS), -_MAX_TIME_MS)
+        return new_ms if time_ms is None else latest(time_ms, new_ms)
+
+    def take(self) -> tuple[Matches, int]:
+        """Remove the next match, and return its group and its place in that."""
+        _, matches, at = self._matches.popleft()
+        self._advance()
+        return matches, at
 
     def _advance(self) -> None:
         is_backward = self._sign < 0
-        offset, time_ms = self._after_window
+        offset, time_ms = self._after_matches
         if self._matches:
-            time_ms, match = self._matches[0]
-            offset = match.record.offset + 1 if is_backward else match.record.offset
+            time_ms, matches, at = self._matches[0]
+            offset = matches.table.offsets[at] + is_backward
 
         self.unread.next_ms = time_ms
         if is_backward:
@@ -161,84 +166,137 @@ class _Cursor:
             self.unread.start = offset
 
 
+class Leftovers:
+    """Keeps what steps have read and not returned, for a short time and in bounded memory."""
+
+    def __init__(self) -> None:
+        self._cursors: dict[Hashable, tuple[_Cursor, int, float]] = {}
+        """Each with its size and the time at which it expires, the oldest first."""
+        self._size_bytes = 0
+
+    def keep(self, scan_key: Hashable, cursor: _Cursor) -> None:
+        """Keep a cursor for the step that continues exactly where it stands."""
+        if cursor.may_change or not (cursor.has_match or cursor.has_unexamined):
+            return
+        key, size_bytes = _key_of(scan_key, cursor.unread), cursor.memory_bytes()
+        self._remove(key)
+        self._cursors[key] = cursor, size_bytes, time.monotonic() + _LEFTOVER_SECONDS
+        self._size_bytes += size_bytes
+        self.trim()
+
+    def take(self, scan_key: Hashable, unread: Unread) -> _Cursor | None:
+        """Remove and return the cursor for a range. A range that no step has begun has none."""
+        self.trim()
+        cursor = self._remove(_key_of(scan_key, unread))
+        if cursor is not None:
+            cursor.unread = unread
+        return cursor
+
+    def trim(self) -> None:
+        """Drop the cursors that are too old, and the oldest ones if there are too many."""
+        while self._cursors:
+            key, (_, _, expiry_s) = next(iter(self._cursors.items()))
+            if self._size_bytes <= _LEFTOVER_BYTES and time.monotonic() < expiry_s:
+                return
+            self._remove(key)
+
+    def _remove(self, key: Hashable) -> _Cursor | None:
+        cursor, size_bytes, _ = self._cursors.pop(key, (None, 0, 0))
+        self._size_bytes -= size_bytes
+        return cursor
+
+
+def _key_of(scan_key: Hashable, unread: Unread) -> Hashable:
+    return scan_key, unread.partition, unread.start, unread.end, unread.span, unread.next_ms
+
+
 class Scan:
     """Reads the records that a query and a selection describe."""
 
     def __init__(self, brokers: Brokers, selection: Selection, query: Query) -> None:
         self._brokers, self._selection, self._query = brokers, selection, query
         self.notes = selection.notes
-        self.has_skipped = False
-        """Whether records of the ranges were left out as damaged, deleted or not yet stable."""
-        self.codecs: Counter[str] = Counter()
-        """Number of the batches that were read, by the name of their codec."""
+        self.reader = WindowReader(
+            brokers, query.topic, self.notes, is_committed_only=query.is_committed_only
+        )
 
-    async def step(self, unread: list[Unread]) -> tuple[list[Found], list[Unread]]:
-        """Return the next matches in the order of the scan, and what is left. Raises Error."""
-        query = self._query
-        heap = sorted(_Cursor(each, is_backward=query.is_backward) for each in unread)
+    async def step(
+        self, unread: list[Unread], leftovers: Leftovers | None = None, owner: Hashable = None
+    ) -> tuple[list[Found], list[Unread]]:
+        """Return the next matches in the order of the scan, and what is left. Raises Error.
+
+        `owner` must differ for each user, and for each topic that has had this name.
+        """
+        query, selection = self._query, self._selection
+        scan_key = owner, query._replace(limit=0), selection.view
+        heap = sorted(
+            (leftovers and leftovers.take(scan_key, each))
+            or _Cursor(each, is_backward=query.is_backward)
+            for each in unread
+        )
         reads_left = min(len(heap), PARTITIONS_PER_STEP)
         read_bytes = _STEP_BYTES // max(reads_left, 1)
         new = [cursor.unread for cursor in heap[:reads_left] if not cursor.unread.span]
         await self._begin(new, is_wide=len(heap) > PARTITIONS_PER_STEP)
 
-        rows: list[Found] = []
-        while heap and len(rows) < query.limit:
-            cursor = heapq.heappop(heap)
+        # Without a search, the first record that a step doesn't need marks its position.
+        group_size = GROUP_RECORDS if selection.is_selective else query.limit + 1
+        records_left = _STEP_RECORDS
+        taken: list[tuple[Matches, int]] = []
+        while heap and len(taken) < query.limit:
+            cursor = heap[0]
             if cursor.has_match:
-                rows.append(cursor.take())
-            elif reads_left:
-                reads_left -= 1
-                window = await self._window(cursor.unread, read_bytes)
-                cursor.load(window, await self._matches(window))
+                taken.append(cursor.take())
+            elif records_left > 0 and (cursor.has_unexamined or reads_left):
+                if not cursor.has_unexamined:
+                    reads_left -= 1
+                    cursor.load(await self._window(cursor.unread, read_bytes))
+                records_left -= await cursor.examine(self.reader, selection, group_size)
             else:
                 break  # the next record may be in this partition, so the others must wait
             if cursor.unread.start < cursor.unread.end:
-                heapq.heappush(heap, cursor)
+                heapq.heapreplace(heap, cursor)
+            else:
+                heapq.heappop(heap)
+
+        rows = await asyncio.to_thread(list, (matches.found(at) for matches, at in taken))
+        if leftovers is not None:
+            for cursor in heap:
+                leftovers.keep(scan_key, cursor)
         return rows, [each for each in unread if each.start < each.end]
 
-    async def everything(self, unread: list[Unread]) -> AsyncGenerator[list[Found]]:
+    async def everything(self, unread: list[Unread]) -> AsyncGenerator[Matches]:
         """Yield all matches in groups, partition by partition, and update `unread`.
 
         A group can be empty. Raises Error.
         """
-        for each in unread:
-            await self._begin([each])
-            while each.start < each.end:
-                window = await self._next_window(each, _EXPORT_BYTES)
-                async with contextlib.aclosing(self._selection.of(window.records)) as groups:
-                    async for group in groups:
-                        yield group
-                each.start = window.end
-                del window  # the next window needs its memory
+        for start in range(0, len(unread), PARTITIONS_PER_STEP):
+            ranges = unread[start : start + PARTITIONS_PER_STEP]
+            await self._begin(ranges)
+            async with contextlib.aclosing(self.reader.windows(ranges)) as windows:
+                async for window in windows:
+                    async for matches in self.matches(window.batches):
+                        yield matches
 
     async def next_matches(self, unread: Unread, max_bytes: int) -> list[Record]:
         """Read about `max_bytes` of batches, and update `unread`. Raises Error."""
-        window = await self._next_window(unread, min(max_bytes, _EXPORT_BYTES))
-        matches: list[Record] = []
-        async for group in self._selection.of(window.records):
-            matches += [each.record for each in group]
-        unread.start = window.end
-        return matches
+        window = await self.reader.next_window(unread, min(max_bytes, 512 << 10))
+        table = self.reader.decode(window.batches)
+        unread.start = window.batches[0].start if window.batches else window.end
+        return (await self._selection.of(table)).table.records()
 
-    async def _next_window(self, unread: Unread, max_bytes: int) -> _Window:
-        """Read the start of a range, of which no record may be missed without a note."""
-        start = unread.start
-        unread.span = unread.end - start
-        window = await self._window(unread, max_bytes)
-        if window.is_beyond_end:
-            raise Error(
-                f"partition {unread.partition} was truncated during the read, and now ends before "
-                f"offset {unread.end}"
-            )
-        if window.start > start:
-            self.has_skipped = True
-            self.notes["Some records were deleted before they were read."] = None
-        return window
+    async def matches(self, batches: deque[Batch]) -> AsyncGenerator[Matches]:
+        """Remove the batches of a window, and yield their matches in groups. Raises Error."""
+        while batches:
+            table = await asyncio.to_thread(self.reader.decode, batches)
+            for group in table.groups():
+                yield await self._selection.of(group)
 
     async def last(self, unread: Unread, count: int) -> AsyncGenerator[list[Record]]:
         """Yield the last matches of a range in groups, the newest first, for a backward query."""
+        leftovers = Leftovers()
         while count > 0 and unread.start < unread.end:
-            matches, _ = await self.step([unread])
+            matches, _ = await self.step([unread], leftovers)
             yield [each.record for each in matches[:count]]
             count -= len(matches)
 
@@ -248,7 +306,7 @@ class Scan:
         page_span = _FIRST_WIDE_SPAN if is_wide else query.limit + 1
         for each in new:
             each.span = _FIRST_SEARCH_SPAN if self._selection.is_selective else page_span
-        if query.start_ms is not None:
+        if query.start_ms is not None and new:
             by_name = {TopicPartition(query.topic, each.partition): each for each in new}
             found = await self._brokers.list_offsets(
                 dict.fromkeys(by_name, exact_ms(query.start_ms))
@@ -256,69 +314,17 @@ class Scan:
             for tp, each in by_name.items():
                 each.start = found[tp].offset if found[tp].offset >= 0 else each.end
 
-    async def _window(self, unread: Unread, max_bytes: int) -> _Window:
+    async def _window(self, unread: Unread, max_bytes: int) -> Window:
         """Read records at the near end of `unread`, and adapt its span to their density."""
-        tp, is_backward = (
-            TopicPartition(self._query.topic, unread.partition),
-            self._query.is_backward,
-        )
-        while unread.start < unread.end:
-            span = min(unread.span, unread.end - unread.start)
-            start = unread.end - span if is_backward else unread.start
-            window = _Window(start, start + span)
-            try:
-                await self._fill(window, tp, max_bytes)
-            except OffsetOutOfRangeError:
-                first = (await self._brokers.list_offsets({tp: OffsetSpec.EARLIEST}))[tp].offset
-                if first <= start:
-                    raise
-                unread.start = first  # retention was faster
-                continue
-            if window.end == window.wanted_end:
-                if self._selection.is_selective or len(window.records) < self._query.limit:
-                    unread.span = 2 * span
-            elif is_backward:
-                unread.span = max(min(window.end - start, span // 2), 1)
-                continue
-            return window
-        return _Window(unread.start, unread.start)
+        query, is_selective = self._query, self._selection.is_selective
+        if is_selective and not query.is_backward:
+            unread.span = unread.end - unread.start  # a search needs all that a fetch returns
+        window = await self.reader.window(unread, max_bytes, is_backward=query.is_backward)
 
-    async def _fill(self, window: _Window, tp: TopicPartition, max_bytes: int) -> None:
-        # Only a read_committed fetch lists aborted transactions, and it ends at the first open one.
-        for is_stable in (True, False):
-            found = await self._brokers.fetch(
-                {tp: window.end}, partition_bytes=max_bytes, committed=is_stable
-            )
-            await asyncio.to_thread(window.extend, found[tp], is_stable=is_stable)
-            if window.end == window.wanted_end or window.end < found[tp].last_stable_offset:
-                break
-        if self._query.is_committed_only:
-            self.has_skipped |= any(state == "unstable" for _, state in window.records)
-            window.records = [each for each in window.records if each[1] in ("", "committed")]
-        self.notes.update(dict.fromkeys(window.problems))
-        self.codecs += window.codecs
-        self.has_skipped |= bool(window.problems)
-        if window.end == window.start:  # compaction has removed the rest
-            window.is_beyond_end = found[tp].high_watermark < window.wanted_end
-            window.end = window.wanted_end
-
-    async def _matches(self, window: _Window) -> list[Found]:
-        """Return up to one record more than the limit: the first unused one marks the position."""
-        count = self._query.limit + 1
-        records = window.records[:: -1 if self._query.is_backward else 1]
-        found: list[Found] = []
-        groups = self._selection.of(records if self._selection.is_selective else records[:count])
-        async with contextlib.aclosing(groups):
-            async for group in groups:
-                found += group
-                if len(found) >= count:
-                    break
-        return found[:count]
-
-
-def memory_bytes(record: Record) -> int:
-    """Estimate the memory that a decoded record needs."""
-    size = 200 + len(record.key or b"") + len(record.value or b"")
-    for name, value in record.headers:
-        size += 200 + len(name) + len(value or b"")
-    return size
+        if is_selective:
+            may_grow = query.is_backward and 2 * window.used_bytes < max_bytes
+        else:
+            may_grow = sum(each.end - each.start for each in window.batches) < query.limit
+        if may_grow and window.end == window.wanted_end:
+            unread.span = 2 * max(window.end - window.start, 1)
+        return window

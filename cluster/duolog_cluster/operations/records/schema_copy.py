@@ -21,6 +21,8 @@ from duolog_registry.serde import Framed, framed, with_schema_id
 
 from ..phrases import counted
 from .copy_plan import place_of
+from .selection import frames_of
+from .tables import RecordTable
 
 if TYPE_CHECKING:
     from duolog_registry.remote import Remote
@@ -96,6 +98,10 @@ class SchemaCopy:
                         raise self._refusal(use, f"is one of over {_MAX_IDS:,} different ids")
                 if len(self._samples[use]) < _SAMPLES:
                     self._samples[use].append(frame)
+
+    def concerns(self, table: RecordTable) -> bool:
+        """Return whether `add` would note a schema for any of these records."""
+        return any(frames_of(table, part) for part in self._parts)
 
     def refusal_without(self, flags: Sequence[str]) -> Error:
         """Return the error for a copy that lacks the registries of these flags."""

@@ -6,29 +6,22 @@ The user's search and filter are applied to that text. The search also examines 
 from __future__ import annotations
 
 import asyncio
-import json
 import re
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import Callable, Sequence
+from itertools import compress, count, islice
 from typing import Any, Final, NamedTuple, Protocol
 
 from duolog import AuthorizationError
-from duolog_protocol.batches.record_decoding import Record
 from duolog_registry.serde import Decoded, Framed, Serde, framed
 
-from ..record_lines import as_text
-from .texts import Shown, shown_of
+from ..record_lines import as_texts
+from .tables import RecordTable, header_columns
+from .text_search import Search
+from .texts import Found, Shown, shown_of
 
 OFFSETS_TOPIC: Final = "__consumer_offsets"
-_GROUP: Final = 1000
-"""Number of records that are decoded and filtered together."""
-_Decodings = dict[Framed | None, Decoded]
 _FILTER_SECONDS: Final = 2
-_MIN_RAW_LENGTH: Final = 3
-"""A shorter text would match the bytes of decoded numbers by chance."""
-_PUNCTUATION: Final = re.compile(r" ?([{}\[\],:]) ?")
-_WORDS: Final = re.compile(r"[^\s{}\[\],:]+")
-_ESCAPES: Final = re.compile(r"""(?:\\(?:u[0-9a-fA-F]{4}|["\\/bfnrt]))+""")
-_MAX_ESCAPE_DEPTH: Final = 2
+_SCHEMA_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id"})
 _NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
 _WRONG_TYPES: Final = (
     "An expression evaluates to null where a field is missing or has the wrong type."
@@ -72,101 +65,130 @@ class View(NamedTuple):
     times: TimeRange = ALL_TIMES
 
 
-class Found(NamedTuple):
-    """A record with its texts."""
+class Texts(NamedTuple):
+    """The format and the text of each part in a column. A missing part has no text."""
 
-    record: Record
-    transaction: str
-    key: Shown | None
-    value: Shown | None
-    headers: list[tuple[str, Shown | None]]
-    columns: Sequence[str | None] = ()
-    numeric_columns: Sequence[int] = ()
-    """The places of the columns whose text is a number of JSON, and not a string."""
+    formats: Sequence[str]
+    texts: Sequence[str | None]
 
-
-class Search:
-    """Ignores case, and the differences in white space between a record and the page."""
-
-    def __init__(self, text: str) -> None:
-        self._text = text.casefold()
-        self._spaced = re.sub(r"\s+", " ", self._text)
-        self._compact = _compact(self._text)
-        self._word = max(_WORDS.findall(self._text), key=len, default="")
-
-    def is_in(self, text: str) -> bool:
-        """Return whether a text matches."""
-        if "\\" in text and text.lstrip()[:1] in ("{", "[", '"'):
-            text = "\n".join(_unescaped_forms(text))
-        text = text.casefold()
-        if self._word not in text:
-            return False
-        if self._text in text or self._spaced in " ".join(text.split()):
-            return True
-        is_json = text.lstrip()[:1] in ("{", "[")
-        return is_json and self._compact != "" and self._compact in _compact(text)
-
-    def may_match(self, record: Record) -> bool:
-        """Exclude most records of plain text at a fraction of the cost of `matches`."""
-        parts = [record.key or b"", record.value or b""]
-        for name, value in record.headers:
-            shown = b"null" if value is None else value
-            parts.append(b"%b=%b" % (name.encode(errors="surrogatepass"), shown))
-        text = as_text(b" ".join(parts))  # a schema's id isn't text, wherever it is
-        return text is None or "\\" in text or self._word in text.casefold()
-
-    def matches(self, found: Found) -> bool:
-        """Return whether the key, the value or a header matches. A header is `NAME=VALUE`."""
-        if any(part and self.is_in(part.text) for part in (found.value, found.key)):
-            return True
-        if any(self._is_in_header(name, value) for name, value in found.headers):
-            return True
-
-        record = found.record
-        if self._is_in_bytes(record.value, found.value) or self._is_in_bytes(record.key, found.key):
-            return True
-        headers = zip(record.headers, found.headers, strict=True)
-        return any(self._is_in_bytes(data, shown) for (_, data), (_, shown) in headers)
-
-    def _is_in_bytes(self, data: bytes | None, shown: Shown | None) -> bool:
-        """Find UTF-8 inside binary data, such as Protobuf without a known schema."""
-        if data is None or shown is None or shown.format == "text":
-            return False
-        if shown.format != "hex" and len(self._text) < _MIN_RAW_LENGTH:
-            return False
-        return self._text in data.decode(errors="surrogateescape").casefold()
-
-    def _is_in_header(self, name: str, value: Shown | None) -> bool:
-        if value is None:
-            return self.is_in(f"{name}=null")
-        return self.is_in(f"{name}={value.text}") or self.is_in(value.text)
+    @classmethod
+    def of(cls, shown: Sequence[Shown | None]) -> Texts:
+        """Collect them from single parts."""
+        return cls([x.format if x else "text" for x in shown], [x and x.text for x in shown])
 
 
-def _unescaped_forms(text: str) -> list[str]:
-    """Return JSON as it is, and without its escapes. A string can itself contain JSON."""
-    forms = [text]
-    while len(forms) <= _MAX_ESCAPE_DEPTH and "\\" in forms[-1]:
-        forms.append(_ESCAPES.sub(lambda run: json.loads(f'"{run[0]}"'), forms[-1]))
-    return forms
+Row = tuple[Sequence[str | None], Sequence[int]]
+"""The texts of a record's columns, and the places of those that are numbers."""
 
 
-def _compact(text: str) -> str:
-    return _PUNCTUATION.sub(r"\1", " ".join(text.split()))
+class Matches:
+    """A group of selected records. Their texts are made only when a caller asks for them."""
+
+    def __init__(self, table: RecordTable, view: View) -> None:
+        self.table = table
+        self.places: Sequence[int] = range(table.size)
+        """The place of each record in the table that was examined."""
+        self.rows: Sequence[Row] = ()
+        """Empty if no expression was evaluated."""
+        self._view = view
+        self._decoded: dict[str, Sequence[Decoded | None]] = {}
+        """For keys and for values, if any of them names a schema."""
+
+    def keep(self, places: Sequence[int]) -> None:
+        """Drop all records but those at increasing places."""
+        self.table = self.table.picked(places)
+        self.places = [self.places[at] for at in places]
+        self.rows = self.rows and [self.rows[at] for at in places]
+        self._decoded = {part: [x[at] for at in places] for part, x in self._decoded.items()}
+
+    async def decode(self, serde: Serde) -> None:
+        """Apply the schemas that the records name. Raises Error."""
+        for part in "key", "value":
+            if self._style(part) == "auto" and (frames := frames_of(self.table, part)):
+                decoded = await serde.decode(frames)
+                self._decoded[part] = list(map(decoded.get, frames))
+
+    def search(self, search: Search) -> None:
+        """Drop the records that a search doesn't find."""
+        styles = {self._view.key_style, self._view.value_style}
+        if search.sieve and styles <= {"auto", "text"} and not self._has_group_records:
+            places = search.sieve.places(self.table)
+            for column in self._decoded.values():
+                texts = [(each and each.text) or "" for each in column]
+                places |= search.sieve.among([x.encode(errors="replace") for x in texts])
+            self.keep(sorted(places))
+        self.keep([at for at in range(self.table.size) if search.matches(self.found(at))])
+
+    @property
+    def _has_group_records(self) -> bool:
+        return OFFSETS_TOPIC in self.table.topics[:1]
+
+    def _style(self, part: str) -> str:
+        return self._view.key_style if part == "key" else self._view.value_style
+
+    def found(self, at: int) -> Found:
+        """Return one record, with its texts if the view needs them."""
+        record, state, view = self.table.record(at), self.table.transactions[at], self._view
+        if not (view.needs_texts or view.search):
+            return Found(record, state, None, None, [])
+        key, value = self._shown("key", at), self._shown("value", at)
+        headers = [(name, shown_of(data, "auto")) for name, data in record.headers]
+        return Found(record, state, key, value, headers, *(self.rows[at] if self.rows else ()))
+
+    def _shown(self, part: str, at: int) -> Shown | None:
+        key, value = self.table.keys[at], self.table.values[at]
+        style, is_key = self._style(part), part == "key"
+        if style == "auto" and self._has_group_records:
+            from ..offsets_topic import texts_of
+
+            if text := texts_of(key, value)[0 if is_key else 1]:
+                return Shown("group", text)
+        decoded = self._decoded[part][at] if part in self._decoded else None
+        return shown_of(key if is_key else value, style, decoded, is_key=is_key)
+
+    def is_plain_text(self, part: str) -> bool:
+        """Return whether all keys, or all values, are shown as they are stored."""
+        return self._plain_texts(part) is not None
+
+    def _plain_texts(self, part: str) -> Sequence[str | None] | None:
+        if self._style(part) != "auto" or self._has_group_records or part in self._decoded:
+            return None
+        return as_texts(self.table.keys if part == "key" else self.table.values)
+
+    def texts(self, part: str) -> Texts:
+        """Return the texts of all keys or of all values."""
+        if (texts := self._plain_texts(part)) is not None:
+            return Texts(["text"] * len(texts), texts)
+        return Texts.of([self._shown(part, at) for at in range(self.table.size)])
+
+    def header_texts(self) -> list[list[tuple[str, str, str | None]]]:
+        """Return the name, the format and the text of each header of each record."""
+        names, values = header_columns(self.table.headers)
+        texts = as_texts(values)
+        if texts is None:
+            column = Texts.of([shown_of(value, "auto") for value in values])
+        else:
+            column = Texts(["text"] * len(texts), texts)
+        flat = zip(names, *column, strict=True)
+        return [list(islice(flat, len(x))) if x else [] for x in self.table.headers]
 
 
-def _key_of(record: Record) -> Framed | None:
-    return framed(record.key, record.headers, is_key=True)
-
-
-def _value_of(record: Record) -> Framed | None:
-    return framed(record.value, record.headers)
+def frames_of(table: RecordTable, part: str) -> list[Framed | None]:
+    """Return `framed` of each key or each value; nothing if none of them names a schema."""
+    column, is_key = table.keys if part == "key" else table.values, part == "key"
+    has_prefix = min(filter(None, column), default=b"").startswith(b"\0")
+    if not has_prefix and _SCHEMA_HEADERS.isdisjoint(header_columns(table.headers)[0]):
+        return []
+    frames = [framed(*each, is_key=is_key) for each in zip(column, table.headers, strict=True)]
+    return frames if any(frames) else []
 
 
 class Selection:
     """Applies a view."""
 
     def __init__(self, serde: Serde | None, child: Evaluator | None, view: View) -> None:
-        self._serde, self._child, self.view = serde, child, view
+        self._serde, self._child = serde, child
+        self.view = view._replace(columns=tuple(view.columns))
         self._search = Search(view.search) if view.search else None
         self._needs_texts = bool(view.needs_texts or view.search or view.condition)
         self.is_selective = bool(view.search or view.condition) or view.times != ALL_TIMES
@@ -178,81 +200,54 @@ class Selection:
         """Return a selection of all records, without their texts."""
         return cls(None, None, View(needs_texts=False))
 
-    async def of(self, records: Sequence[tuple[Record, str]]) -> AsyncGenerator[list[Found]]:
-        """Yield the matches among records with the states of their transactions, in groups."""
+    async def of(self, table: RecordTable) -> Matches:
+        """Return the matches among records of one topic. Raises Error."""
+        matches = Matches(table, self.view)
         if (times := self.view.times) != ALL_TIMES:
-            records = [each for each in records if times.includes(each[0].timestamp)]
-        for start in range(0, len(records), _GROUP):
-            group = records[start : start + _GROUP]
-            if not self._needs_texts:
-                yield [Found(record, state, None, None, []) for record, state in group]
-                continue
-            found = await asyncio.to_thread(self._searched, group, await self._decoded(group))
-            if found and (self.view.condition or self.view.columns):
-                found = await self._evaluated(found)
-            yield found
+            matches.keep(list(compress(count(), map(times.includes, table.timestamps))))
+        if not (self._needs_texts and matches.table.size):
+            return matches
 
-    async def _decoded(self, records: Sequence[tuple[Record, str]]) -> _Decodings:
-        if not self._serde or _NO_SCHEMAS in self.notes or records[0][0].topic == OFFSETS_TOPIC:
-            return {}
-        keys = [_key_of(each) for each, _ in records if self.view.key_style == "auto"]
-        values = [_value_of(each) for each, _ in records if self.view.value_style == "auto"]
-        try:
-            return await self._serde.decode(keys + values)
-        except AuthorizationError:
-            self.notes[_NO_SCHEMAS] = None
-            return {}
+        if self._serde and _NO_SCHEMAS not in self.notes and table.topics[0] != OFFSETS_TOPIC:
+            try:
+                await matches.decode(self._serde)
+            except AuthorizationError:
+                self.notes[_NO_SCHEMAS] = None
+        if self._search:
+            await asyncio.to_thread(matches.search, self._search)
+        if matches.table.size and (self.view.condition or self.view.columns):
+            await self._evaluate(matches)
+        return matches
 
-    def _searched(self, records: Sequence[tuple[Record, str]], decoded: _Decodings) -> list[Found]:
-        if self._search and {self.view.key_style, self.view.value_style} <= {"auto", "text"}:
-            records = [each for each in records if self._search.may_match(each[0])]
-        found = (self._found(record, state, decoded) for record, state in records)
-        return list(filter(self._search.matches, found) if self._search else found)
-
-    def _found(self, record: Record, state: str, decoded: _Decodings) -> Found:
-        key_style, value_style = self.view.key_style, self.view.value_style
-        decoded_key = decoded.get(_key_of(record)) if decoded else None
-        decoded_value = decoded.get(_value_of(record)) if decoded else None
-        key = shown_of(record.key, key_style, decoded_key, is_key=True)
-        value = shown_of(record.value, value_style, decoded_value)
-        if record.topic == OFFSETS_TOPIC:
-            from ..offsets_topic import texts_of
-
-            key_text, value_text = texts_of(record.key, record.value)
-            key = Shown("group", key_text) if key_text and key_style == "auto" else key
-            value = Shown("group", value_text) if value_text and value_style == "auto" else value
-        headers = [(name, shown_of(data, "auto")) for name, data in record.headers]
-        return Found(record, state, key, value, headers)
-
-    async def _evaluated(self, found: list[Found]) -> list[Found]:
+    async def _evaluate(self, matches: Matches) -> None:
         assert self._child is not None, "an expression needs an evaluator"
         view = self.view
-        documents = [_document(each) for each in found]
-        results, has_wrong_types = await self._child.run(
+        (places, rows), has_wrong_types = await self._child.run(
             "evaluate",
             view.condition,
             view.columns,
-            documents,
+            await asyncio.to_thread(_fields_of, matches, " ".join((view.condition, *view.columns))),
             view.max_column_length,
             what="The filter" if view.condition else "A column",
             cpu_seconds=_FILTER_SECONDS,
         )
         if has_wrong_types:
             self.notes[_WRONG_TYPES] = None
-        return [
-            each._replace(columns=row[0], numeric_columns=row[1])
-            for each, row in zip(found, results, strict=True)
-            if row is not None
-        ]
+        matches.keep(places)
+        matches.rows = rows
 
 
-def _document(found: Found) -> tuple[Any, ...]:
-    """Return the fields of a record that an expression can read, as `evaluate` takes them."""
-    record = found.record
-    key, value = _format_and_text(found.key), _format_and_text(found.value)
-    headers = [(name, _format_and_text(part)) for name, part in found.headers]
-    return key, value, headers, record.partition, record.offset, record.timestamp
-
-
-def _format_and_text(shown: Shown | None) -> tuple[str, str] | None:
-    return None if shown is None else (shown.format, shown.text)
+def _fields_of(matches: Matches, expressions: str) -> dict[str, Any]:
+    """Return the fields that expressions can read, as `evaluate` takes them."""
+    table = matches.table
+    reads_all = re.search(r"[@*\\]", expressions)  # the record itself, or a name with an escape
+    makers: dict[str, Callable[[], Any]] = {
+        "key": lambda: tuple(matches.texts("key")),
+        "value": lambda: tuple(matches.texts("value")),
+        "headers": matches.header_texts,
+        "partition": lambda: table.partitions,
+        "offset": lambda: table.offsets,
+        "timestamp": lambda: table.timestamps,
+    }
+    fields = {name: make() for name, make in makers.items() if reads_all or name in expressions}
+    return fields or {"offset": table.offsets}

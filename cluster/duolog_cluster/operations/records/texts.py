@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from duolog_protocol.batches.record_decoding import Record
 from duolog_registry.serde import Decoded
 
 from ..record_lines import as_text
 
 SCHEMA_TYPES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 _MAX_PARSED_BYTES: Final = 2 << 20
-_INTEGERS: Final = {4: "int32", 8: "int64"}
+INTEGERS: Final = {4: "int32", 8: "int64"}
 
 
 class Shown(NamedTuple):
@@ -26,6 +28,19 @@ class Shown(NamedTuple):
     schema_id: int | None = None
     problem: str | None = None
     """The reason for which the schema was not applied."""
+
+
+class Found(NamedTuple):
+    """A record with its texts."""
+
+    record: Record
+    transaction: str
+    key: Shown | None
+    value: Shown | None
+    headers: list[tuple[str, Shown | None]]
+    columns: Sequence[str | None] = ()
+    numeric_columns: Sequence[int] = ()
+    """The places of the columns whose text is a number of JSON, and not a string."""
 
 
 def text_of(data: bytes, style: str) -> Shown:
@@ -56,9 +71,9 @@ def shown_of(
         return Shown(SCHEMA_TYPES[decoded.type], decoded.text, decoded.schema_id)
     shown = text_of(data, style)
     is_likely = style == "auto" and (is_key or data[:1] in (b"\0", b"\xff"))
-    may_be_integer = shown.format == "hex" and len(data) in _INTEGERS
+    may_be_integer = shown.format == "hex" and len(data) in INTEGERS
     if may_be_integer and (is_likely or style == "integer"):
-        shown = Shown(_INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
+        shown = Shown(INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
     if decoded is not None and decoded.type and style == "auto":
         return shown._replace(schema_id=decoded.schema_id, problem=decoded.problem)
     return shown

@@ -1,0 +1,102 @@
+"""Holds a group of records as one list for each field.
+
+Batches are decoded into that form. A search or an output format can then treat a whole list with
+one call, and only the few records that need it become objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Final, NamedTuple, TypeVar
+
+from duolog_protocol.batches.record_decoding import Headers, Record, tuples_of
+
+K = TypeVar("K")
+V = TypeVar("V")
+GROUP_RECORDS: Final = 2000
+_OBJECT_BYTES: Final = 200
+"""Estimate for the objects of a record or a header, without their data."""
+
+
+class RecordTable(NamedTuple):
+    """The fields of `Record` in its order, and the state of each record's transaction."""
+
+    topics: Sequence[str]
+    partitions: Sequence[int]
+    offsets: Sequence[int]
+    timestamps: Sequence[int]
+    timestamp_types: Sequence[int]
+    keys: Sequence[bytes | None]
+    values: Sequence[bytes | None]
+    headers: Sequence[Headers]
+    transactions: Sequence[str]
+    """Committed, aborted or unstable. Empty without a transaction, or if that is unknown."""
+
+    @classmethod
+    def of(cls, records: Sequence[Record]) -> RecordTable:
+        """Return the table of records."""
+        columns = zip(*records, strict=True) if records else [()] * len(Record._fields)
+        return cls._make((*columns, [""] * len(records)))
+
+    @classmethod
+    def joined(cls, tables: Sequence[RecordTable]) -> RecordTable:
+        """Return the records of several tables, one table after the other."""
+        if len(tables) < 2:
+            return tables[0] if tables else cls.of(())
+        return cls._make(list(chain.from_iterable(x)) for x in zip(*tables, strict=True))
+
+    @property
+    def size(self) -> int:
+        """Number of records."""
+        return len(self.offsets)
+
+    def records(self) -> list[Record]:
+        """Return an object for each record."""
+        return tuples_of(Record, *self[:-1])
+
+    def record(self, at: int) -> Record:
+        """Return one record."""
+        return Record._make([column[at] for column in self[:-1]])
+
+    def sliced(self, start: int | None, end: int | None = None, step: int = 1) -> RecordTable:
+        """Return a slice of the records."""
+        return RecordTable._make([column[start:end:step] for column in self])
+
+    def groups(self) -> list[RecordTable]:
+        """Divide the records into groups that can be examined without a long pause."""
+        if self.size <= GROUP_RECORDS:
+            return [self]
+        return [self.sliced(at, at + GROUP_RECORDS) for at in range(0, self.size, GROUP_RECORDS)]
+
+    def picked(self, places: Sequence[int]) -> RecordTable:
+        """Return the records at increasing places."""
+        if len(places) == self.size:
+            return self
+        return RecordTable._make([[column[at] for at in places] for column in self])
+
+    def memory_bytes(self) -> int:
+        """Estimate the memory that the records need."""
+        names, values = header_columns(self.headers)
+        parts: Iterable[Any] = chain(self.keys, self.values, names, values)
+        return _OBJECT_BYTES * (self.size + len(names)) + sum(map(len, filter(None, parts)))
+
+
+def header_columns(headers: Sequence[Headers]) -> tuple[list[str], list[bytes | None]]:
+    """Return the names and the values of all headers of a group of records."""
+    pairs = list(chain.from_iterable(filter(None, headers)))
+    return list(map(itemgetter(0), pairs)), list(map(itemgetter(1), pairs))
+
+
+def once_each(convert: Callable[[K], V], column: Sequence[K]) -> Iterable[V]:
+    """Convert a column in which few values repeat, such as topics or timestamps."""
+    return map({each: convert(each) for each in set(column)}.__getitem__, column)
+
+
+def memory_bytes(record: Record) -> int:
+    """Estimate the memory that a decoded record needs."""
+    size = _OBJECT_BYTES + len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        size += _OBJECT_BYTES + len(name) + len(value or b"")
+    return size

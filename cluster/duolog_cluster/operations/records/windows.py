@@ -1,0 +1,258 @@
+"""Fetches ranges of offsets as whole batches, and decodes these only when a caller asks for it."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from duolog import Error, OffsetOutOfRangeError, TopicPartition
+from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
+from duolog.values import OffsetSpec
+from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError, check_crc
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.broker.broker_messages import FetchPartitionResponse
+
+from .batches import batches_of
+from .tables import RecordTable
+
+WINDOW_BYTES: Final = 2 << 20
+_WINDOWS_AHEAD: Final = 4
+"""Number of partitions for which a long read has a fetch in flight."""
+_TABLE_RECORDS: Final = 4000
+_TABLE_BYTES: Final = 4 << 20
+_CODEC_NAMES: Final = {codec.value: codec.name.lower() for codec in Codec}
+
+
+@dataclass
+class Unread:
+    """The offsets of a partition that no step has examined."""
+
+    partition: int
+    start: int
+    end: int
+    span: int
+    """Number of offsets that the next step tries to read; 0 until a step has begun here."""
+    next_ms: int | None = None
+    """No unread match sorts before this time, in the direction of the scan. None if unknown."""
+
+
+class Batch(NamedTuple):
+    """A stored batch whose checksum is correct, and the wanted part of its offsets."""
+
+    tp: TopicPartition
+    data: bytes
+    position: int
+    header: BatchHeader
+    start: int
+    end: int
+    transaction: str
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether all of its records are wanted."""
+        return self.end - self.start > self.header.last_offset_delta
+
+    def table(self) -> RecordTable:
+        """Decode the wanted records. Raises CorruptBatchError."""
+        header = self.header
+        columns = decode_columns(self.data, self.position, header, max_bytes=MAX_BATCH_BYTES)
+        offsets, timestamps, keys, values, headers = columns
+        count = len(offsets)
+        table = RecordTable(
+            [self.tp.topic] * count,
+            [self.tp.partition] * count,
+            offsets,
+            timestamps,
+            [header.timestamp_type] * count,
+            keys,
+            values,
+            headers,
+            [self.transaction] * count,
+        )
+        if self.is_whole:
+            return table
+        return table.sliced(bisect_left(offsets, self.start), bisect_left(offsets, self.end))
+
+
+class Window:
+    """The batches with records in a range of a partition's offsets."""
+
+    def __init__(self, start: int, wanted_end: int) -> None:
+        self.start = self.end = start
+        self.wanted_end = wanted_end
+        self.batches: deque[Batch] = deque()
+        self.size_bytes = 0
+        """Size of the fetched data, which stays in memory as long as one batch does."""
+        self.problems: list[str] = []
+        self.is_beyond_end = False
+
+    @property
+    def used_bytes(self) -> int:
+        """Size of the batches that remain."""
+        return sum(batch.header.size_bytes for batch in self.batches)
+
+    def extend(self, fetched: FetchPartitionResponse, lowest: int, *, is_stable: bool) -> None:
+        """Add the next batches. The first one can move the start back, as far as `lowest`."""
+        data, tp = bytes(fetched.records), TopicPartition(fetched.topic, fetched.partition)
+        self.size_bytes += len(data)
+        for at, header, is_aborted in batches_of(fetched):
+            if self.end >= self.wanted_end:
+                return
+            if self.end == self.start and header.base_offset < self.start:
+                self.start = self.end = max(header.base_offset, lowest)
+            start = max(self.end, header.base_offset)
+            self.end = min(header.next_offset, self.wanted_end)
+            try:
+                check_crc(data, at, header)
+            except CorruptBatchError as error:
+                self.problems.append(_skipped(tp, error))
+                continue
+
+            state = ""
+            if header.is_transactional:
+                outcome = "aborted" if is_aborted else "committed"
+                state = outcome if is_stable else "unstable"
+            if header.records_count and start < self.end and not header.is_control:
+                self.batches.append(Batch(tp, data, at, header, start, self.end, state))
+
+
+def _skipped(tp: TopicPartition, error: CorruptBatchError) -> str:
+    return f"Partition {tp.partition}: skipped the {error}"
+
+
+class WindowReader:
+    """Reads one topic, and keeps account of what it could not read."""
+
+    def __init__(
+        self, brokers: Brokers, topic: str, notes: dict[str, None], *, is_committed_only: bool
+    ) -> None:
+        """`notes` gets the remarks for the user."""
+        self._brokers = brokers
+        self._topic = topic
+        self._notes = notes
+        self._is_committed_only = is_committed_only
+        self._damaged: set[tuple[int, int]] = set()
+        self.has_skipped = False
+        """Whether records of the ranges were left out as damaged, deleted or not yet stable."""
+        self.codecs: Counter[str] = Counter()
+        """Number of the batches that were read, by the name of their codec."""
+
+    def start_over(self) -> None:
+        """Begin the account of another reading of the same ranges."""
+        self.has_skipped = False
+        self.codecs.clear()
+
+    async def windows(self, unread: Sequence[Unread]) -> AsyncGenerator[Window]:
+        """Yield all of the ranges, partition by partition, and update `unread`. Raises Error."""
+        coming = deque(each for each in unread if each.start < each.end)
+        reads: deque[asyncio.Task[Window]] = deque()
+
+        def read_ahead(rest: Unread) -> asyncio.Task[Window]:
+            return asyncio.create_task(self.next_window(rest, WINDOW_BYTES))
+
+        try:
+            while coming:
+                while len(reads) < min(len(coming), _WINDOWS_AHEAD):
+                    reads.append(read_ahead(replace(coming[len(reads)])))
+                current, window = coming[0], await reads.popleft()
+                if window.end < current.end:
+                    reads.appendleft(read_ahead(replace(current, start=window.end)))
+                else:
+                    coming.popleft()
+                yield window
+                current.start = window.end
+        finally:
+            for read in reads:
+                read.cancel()
+            await asyncio.gather(*reads, return_exceptions=True)
+
+    async def next_window(self, unread: Unread, max_bytes: int) -> Window:
+        """Read the start of a range, of which no record may be missed without a note."""
+        start = unread.start
+        unread.span = unread.end - start
+        window = await self.window(unread, max_bytes)
+        if window.is_beyond_end:
+            raise Error(
+                f"partition {unread.partition} was truncated during the read, and now ends before "
+                f"offset {unread.end}"
+            )
+        if window.start > start:
+            self._skip("Some records were deleted before they were read.")
+        return window
+
+    async def window(self, unread: Unread, max_bytes: int, *, is_backward: bool = False) -> Window:
+        """Read about `unread.span` offsets at the near end of a range. Raises Error."""
+        tp = TopicPartition(self._topic, unread.partition)
+        while unread.start < unread.end:
+            span = min(unread.span, unread.end - unread.start)
+            start = unread.end - span if is_backward else unread.start
+            window = Window(start, start + span)
+            try:
+                await self._fill(window, tp, unread.start, max_bytes)
+            except OffsetOutOfRangeError:
+                first = (await self._brokers.list_offsets({tp: OffsetSpec.EARLIEST}))[tp].offset
+                if first <= start:
+                    raise
+                unread.start = first  # retention was faster
+                continue
+            if is_backward and window.end < window.wanted_end:
+                unread.span = max(min(window.end - start, span // 2), 1)
+                continue
+            return window
+        return Window(unread.start, unread.start)
+
+    async def _fill(self, window: Window, tp: TopicPartition, lowest: int, max_bytes: int) -> None:
+        # Only a read_committed fetch lists aborted transactions, and it ends at the first open one.
+        for is_stable in (True, False):
+            fetched = await self._brokers.fetch(
+                {tp: window.end}, partition_bytes=max_bytes, committed=is_stable
+            )
+            await asyncio.to_thread(window.extend, fetched[tp], lowest, is_stable=is_stable)
+            if window.end == window.wanted_end or window.end < fetched[tp].last_stable_offset:
+                break
+        if window.end == window.start:  # compaction has removed the rest
+            window.is_beyond_end = fetched[tp].high_watermark < window.wanted_end
+            window.end = window.wanted_end
+
+        for problem in window.problems:
+            self._skip(problem)
+        if self._is_committed_only:
+            self.has_skipped |= any(x.transaction == "unstable" for x in window.batches)
+            window.batches = deque(x for x in window.batches if x.transaction in ("", "committed"))
+        codecs = Counter(x.header.codec for x in window.batches if x.transaction != "aborted")
+        self.codecs.update({_CODEC_NAMES[x]: n for x, n in codecs.items() if x in _CODEC_NAMES})
+
+    def decode(self, batches: deque[Batch], *, is_backward: bool = False) -> RecordTable:
+        """Remove as many batches from the near end as suit one table, and return their records."""
+        tables: list[RecordTable] = []
+        count = size_bytes = 0
+        while batches and count < _TABLE_RECORDS and size_bytes < _TABLE_BYTES:
+            batch = batches.pop() if is_backward else batches.popleft()
+            table = self.table_of(batch)
+            tables.append(table.sliced(None, step=-1) if is_backward else table)
+            count += table.size
+            if batch.header.codec and batches:  # only compression can exceed the size of a fetch
+                size_bytes += table.memory_bytes()
+        return RecordTable.joined(tables)
+
+    def table_of(self, batch: Batch) -> RecordTable:
+        """Return the wanted records of a batch; none if it is damaged."""
+        try:
+            return batch.table()
+        except CorruptBatchError as error:
+            self._damaged.add((batch.tp.partition, batch.header.base_offset))
+            self._skip(_skipped(batch.tp, error))
+            return RecordTable.of(())
+
+    def is_damaged(self, batch: Batch) -> bool:
+        """Return whether `table_of` has failed for a batch, although its checksum is correct."""
+        return (batch.tp.partition, batch.header.base_offset) in self._damaged
+
+    def _skip(self, note: str) -> None:
+        self.has_skipped = True
+        self._notes[note] = None
