@@ -44,7 +44,6 @@ from kbroker.storage.directory.text_files import PartitionCheckpoints
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log_types import (
     NO_ROOM,
-    AppendInfo,
     Checkpointed,
     DeletedSegment,
     LogConfig,
@@ -229,13 +228,13 @@ class Log:
 
     def append(
         self, batches: Sequence[Buffer], headers: Sequence[BatchHeader], *, wall_ms: int
-    ) -> AppendInfo:
+    ) -> bool:
         """Append complete batches in one write, or in several if they need new segments.
 
         The caller has validated the batches, and set their offsets and leader epochs. Each buffer
         contains one or more of them; `headers` contains the headers of all buffers in order. The
         log keeps the buffers, so they must not change; memoryviews are copied. The batches are not
-        durable yet. `append_one` bypasses this method, so any check added here belongs there too.
+        durable yet. Returns whether the log has rolled.
 
         Raises OutOfOrderAppendError or DiskFullError, after which the log is as before. For any
         other I/O error, `refuse` takes the log offline and raises LogOfflineError.
@@ -288,51 +287,9 @@ class Log:
             self.refuse(error)
 
         # `tail` caches the newest batches for readers, and `unsynced` tracks the next sync's work.
-        base_offset = headers[0].base_offset
-        self.tail.append(data, base_offset, end_offset)
+        self.tail.append(data, headers[0].base_offset, end_offset)
         self.unsynced.on_appended(data)
-        rolled = self.segments.active is not old_active
-        return AppendInfo(base_offset, end_offset, size_bytes, rolled)
-
-    def append_one(self, batch: Buffer, header: BatchHeader, wall_ms: int) -> bool:
-        """Append one batch, with a shortcut for the usual case. Returns whether the log rolled."""
-        offset = header.base_offset
-        delta = header.last_offset_delta
-        active: Segment = self.segments.active
-
-        # Only `append` handles gaps, new epochs, markers, new segments and an unavailable log.
-        try:
-            is_unusual = (
-                offset != self.log_end_offset
-                or header.leader_epoch != self.epochs.latest_epoch
-                or header.attributes & CONTROL_BIT != 0
-                or not active.size_bytes
-                or not self.is_available
-                or active.should_roll(len(batch), offset + delta, header.max_timestamp, wall_ms)
-            )
-        except OSError as error:  # after a start, `should_roll` reads the segment's first batch
-            self.refuse(error)
-        if is_unusual:
-            return self.append((batch,), (header,), wall_ms=wall_ms).rolled
-
-        try:
-            active.append_one(batch, header)
-        except OSError as error:
-            # No half batch may remain. `refuse` raises DiskFullError or LogOfflineError.
-            self._undo_append(offset, error)
-            self.refuse(error)
-
-        active.modified_ms = wall_ms
-        self.log_end_offset = active.end_offset
-
-        # An idempotent producer's sequence numbers are remembered to recognize its retries.
-        if header.producer_id >= 0:
-            self.producers.replay(header)
-
-        # `tail` caches the newest batches for readers, and `unsynced` tracks the next sync's work.
-        self.tail.append(batch, offset, active.end_offset)
-        self.unsynced.on_appended(batch)
-        return False
+        return self.segments.active is not old_active
 
     def roll(self, wall_ms: int) -> None:
         """Seal the active segment and start an empty one. Raises DiskFullError, LogOfflineError."""

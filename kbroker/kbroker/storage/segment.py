@@ -285,11 +285,6 @@ class Segment:
         for header in headers:
             self.note_batch(header)
 
-    def append_one(self, batch: Buffer, header: BatchHeader) -> None:
-        """Do what `append` does, for one batch."""
-        (self._file or self.file).pwrite(batch, self.size_bytes)
-        self.note_batch(header)
-
     def drop_unfinished_write(self) -> None:
         """Remove the bytes of a failed append, durably. Raises OSError.
 

@@ -130,11 +130,10 @@ def test_a_log_matches_a_list_of_batches_under_random_operations(seed: int) -> N
                 model.append(data, times)
             headers = [header_of(data) for data in made]
             one_buffer = rng.random() < 0.5
-            info = log.append([b"".join(made)] if one_buffer else made, headers, wall_ms=0)
-            assert (info.base_offset, info.end_offset) == (
-                headers[0].base_offset,
-                model.log_end_offset,
-            )
+            segments_count = len(log.segment_infos())
+            has_rolled = log.append([b"".join(made)] if one_buffer else made, headers, wall_ms=0)
+            assert log.log_end_offset == model.log_end_offset
+            assert has_rolled or len(log.segment_infos()) == segments_count
         elif action < 0.7:
             offset = rng.randint(model.log_start_offset, model.log_end_offset)
             first_base_offset = log.segment_infos()[0].base_offset
