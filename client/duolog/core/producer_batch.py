@@ -82,7 +82,7 @@ class ProducerBatch:
         self.records: list[Any] = []
         """Each record as a `PendingRecord`. That annotation would make compiled code copy them."""
         self.handles: list[Any] = []
-        """The future of each record; None if the program has dropped it."""
+        """The future of each record; None if the program has dropped it. See also `append_run`."""
         self.size_bytes = BATCH_HEADER_BYTES
         """Estimated size before compression."""
         self.encoded: bytes | None = None

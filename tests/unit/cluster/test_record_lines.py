@@ -5,9 +5,14 @@ import random
 import pytest
 
 from duolog import Error
-from duolog_cluster.operations.record_lines import entry_of, is_entry, lines_of
+from duolog_cluster.operations.record_line_parsing import parse_lines
+from duolog_cluster.operations.record_lines import is_entry, lines_of
 from duolog_cluster.operations.records.tables import RecordTable
 from duolog_protocol.batches.record_decoding import Record
+
+
+def entries_of(*lines):
+    return list(zip(*parse_lines(list(lines))[:5], strict=True))
 
 
 def test_random_records_return_unchanged():
@@ -17,6 +22,7 @@ def test_random_records_return_unchanged():
     def data():
         return None if rng.random() < 0.1 else b"".join(rng.choices(pieces, k=rng.randrange(4)))
 
+    lines, entries = [], []
     for n in range(1000):
         headers = [(rng.choice(["", "a", "\x85"]), data()) for _ in range(n % 3)]
         record = Record("t", n, 0, n, 0, data(), data(), headers)
@@ -24,7 +30,10 @@ def test_random_records_return_unchanged():
             lines_of(RecordTable.of([record]), value_decoded=["ignored"]).decode().splitlines()
         )
         assert is_entry(line.encode())
-        assert entry_of(line) == (record.key, record.value, headers, n, n)
+        lines.append(line)
+        entries.append((record.key, record.value, tuple(headers), n, n))
+        assert entries_of(line) == entries[-1:]
+    assert entries_of(*lines) == entries
 
 
 @pytest.mark.parametrize(
@@ -32,6 +41,7 @@ def test_random_records_return_unchanged():
     [
         ("{", "one complete JSON object"),
         ("[" * 100_000, "one complete JSON object"),
+        ('{"value": "a"} {}', "Extra data: column 16"),
         ("[]", "a line must be a JSON object"),
         ('{"key": "a"}', '"value" is missing'),
         ('{"Value": "a"}', "unknown field 'Value'"),
@@ -45,15 +55,15 @@ def test_random_records_return_unchanged():
         ('{"value": "", "partition": true}', "partition must be an integer"),
         ('{"value": "", "timestamp": "2024-01-01"}', "ms since 1970"),
     ],
-    ids=range(14),
+    ids=range(15),
 )
 def test_a_wrong_line_is_refused(line, message):
     with pytest.raises(Error, match=message):
-        entry_of(line)
+        entries_of('{"value": "valid"}', line)
 
 
 def test_an_object_as_value_becomes_its_json():
-    assert entry_of('{"key": [1], "value": {"a": "é", "b": 9007199254740993}}')[:2] == (
+    assert entries_of('{"key": [1], "value": {"a": "é", "b": 9007199254740993}}')[0][:2] == (
         b"[1]",
         '{"a":"é","b":9007199254740993}'.encode(),
     )

@@ -6,10 +6,14 @@ Regular files are checked as a whole. Of a pipe, only the next chunk is known.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import islice, repeat
+from operator import add, length_hint
 from typing import Final
 
 from duolog import Error
+from duolog.producer.bulk import RecordColumns
 from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.compression import Codec, compress
 from duolog_protocol.batches.records import record_size_bytes
@@ -23,7 +27,7 @@ from ..admin.layout import retried
 from ..common.consent import carry_out
 from ..common.credentials import ConnectionOptions
 from ..common.waiting import admin_of
-from .produce_input import RAISE_LIMIT, Chunk
+from .produce_input import RAISE_LIMIT
 
 _NEW_TOPIC_SECONDS: Final = 3
 _SMALL_BYTES: Final = 16 * 1024
@@ -54,15 +58,15 @@ class InputCheck:
         self._accepted: set[str] = set()
         """The kinds of the warnings that the user has seen."""
 
-    def add(self, chunk: Chunk) -> None:
+    def add(self, records: RecordColumns, place_of: Callable[[int], str]) -> None:
         """Count records. Raises Error for one that the producer would refuse."""
-        if not chunk.entries:
+        labels, keys, values, _, partitions, timestamps = records
+        if not labels:
             return
-        keys, values, headers, partitions, timestamps = zip(*chunk.entries, strict=True)
-        sizes = [HEADER_BYTES + size for size in map(record_size_bytes, keys, values, headers)]
+        sizes = _sizes_of(records)
         if (size_bytes := max(sizes)) > self._request_bytes:
             raise Error(
-                f"{chunk.lines[sizes.index(size_bytes)].place}: the record needs {size_bytes:,} "
+                f"{place_of(labels[sizes.index(size_bytes)])}: the record needs {size_bytes:,} "
                 f"bytes, but the maximum is {self._request_bytes:,}{RAISE_LIMIT}"
             )
 
@@ -72,12 +76,12 @@ class InputCheck:
             for at, value in enumerate(values):
                 if value and sizes[at] > may_matter_bytes:
                     sizes[at] -= max(len(value) - len(compress(self._codec, value)), 0)
-        self._survey.count_records(sizes, keys, timestamps, lambda at: chunk.lines[at].place)
+        self._survey.count_records(sizes, keys, timestamps, lambda at: place_of(labels[at]))
 
-        last = max({-1, *partitions} - {None})
+        last = max((number for number in set(partitions) if number is not None), default=-1)
         if last > self._last_partition:
             self._last_partition = last
-            self._last_partition_place = chunk.lines[partitions.index(last)].place
+            self._last_partition_place = place_of(labels[partitions.index(last)])
 
     async def require_fit(self, partitions_count: int) -> None:
         """Raise Error if the topic would refuse or lose a record, unless the user accepts that."""
@@ -98,3 +102,16 @@ class InputCheck:
         losses = [warning.text for warning in warnings if warning.kind not in self._accepted]
         await carry_out(ChangePlan(losses=losses), is_confirmed=self._is_confirmed)
         self._accepted.update(warning.kind for warning in warnings)
+
+
+def _sizes_of(records: RecordColumns) -> list[int]:
+    """Return the maximum size of a batch with each record alone. `length_hint` is 0 for None."""
+    sizes: Iterable[int]
+    if records.headers.count(records.headers[0]) == len(records.headers):
+        sizes = repeat(HEADER_BYTES + record_size_bytes(None, None, records.headers[0]))
+    else:
+        sizes = [HEADER_BYTES + record_size_bytes(None, None, pairs) for pairs in records.headers]
+    for column in (records.keys, records.values):
+        if any(column):
+            sizes = map(add, sizes, map(length_hint, column))
+    return list(islice(sizes, len(records.labels)))

@@ -3,29 +3,50 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import repeat
-from typing import TYPE_CHECKING, Final, NamedTuple
+from contextlib import suppress
+from itertools import compress, repeat
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from duolog import Error
-from duolog_protocol.batches.record_decoding import tuples_of
+from duolog.producer.bulk import RecordColumns
 
-from ...operations.record_lines import Entry, entry_of, is_entry
-from ..common.text_input import Line, read_lines, read_pieces
+from ...operations.record_line_parsing import parse_lines
+from ...operations.record_lines import is_entry
+from ..common.text_input import Line, Lines, read_lines, read_pieces
 
 if TYPE_CHECKING:
     from duolog_registry.serde import Serde
 
 RAISE_LIMIT: Final = "; use --max-bytes to raise the limit"
-_DECODED: Final = re.compile(rb'"(key|value)_decoded"\s*:')
+_LINES_PER_FILE: Final = 1 << 48
+"""The label of a record is its line's number, plus this for each earlier file."""
+
+
+class Entry(NamedTuple):
+    """The content of a line of Kafka's script."""
+
+    key: bytes | None
+    value: bytes | None
+    headers: Sequence[tuple[str, bytes | None]]
+    partition: int | None
+    timestamp_ms: int | None
 
 
 class Chunk(NamedTuple):
-    """Records, and the line of each."""
+    """Records, and the size of the input that they came from."""
 
-    lines: Sequence[Line]
-    entries: Sequence[Entry]
+    records: RecordColumns
+    input_bytes: int
+
+
+class _WrongLine(NamedTuple):
+    label: int
+    error: Error
+
+
+_Outcome = tuple[RecordColumns, _WrongLine | None]
+"""The records before the first wrong line, and that line."""
 
 
 class InputFormat(NamedTuple):
@@ -54,11 +75,17 @@ class InputReader:
     def __init__(self, form: InputFormat, serde: Serde | None) -> None:
         self._form = form
         self._serde = serde
+        self._files: list[str] = []
         self._count = self._without_key_count = 0
         self._first_binary: Line | None = None
         """The first line that is not UTF-8."""
         self._first_line = b""
         self._has_decoded = False
+
+    def place_of(self, label: int) -> str:
+        """Return FILE:NUMBER for a record."""
+        file_index, number = divmod(label, _LINES_PER_FILE)
+        return Line(b"", self._files[file_index], number).place
 
     async def chunks(self, files: Sequence[str]) -> AsyncIterator[Chunk]:
         """Yield the records as they arrive. Raises Error after those before a wrong line."""
@@ -69,93 +96,108 @@ class InputReader:
             source = read_pieces(files, form.delimiter, form.max_bytes, RAISE_LIMIT)
 
         async for lines in source:
-            results: Sequence[Entry | Error | None]
-            if parse := self._json_entry if form.is_json else form.entry_of_line:
-                results = [_attempt(parse, line) for line in lines]
-            elif self._serde is not None:
-                results = await self._encoded(self._serde, self._plain_entries(lines))
+            if self._files[-1:] != [lines.file]:
+                self._files.append(lines.file)
+            base = (len(self._files) - 1) * _LINES_PER_FILE
+            labels = list(range(base + lines.numbers.start, base + lines.numbers.stop))
+            joined = b"\n".join(lines.contents)
+
+            failure = None
+            if form.is_json:
+                records, failure = self._json_records(labels, lines.contents)
+            elif form.entry_of_line:
+                records, failure = _script_records(labels, lines, form.entry_of_line)
             else:
-                yield Chunk(lines, self._plain_entries(lines))
-                continue
+                if form.delimiter is None:
+                    self._look_for_mistakes(lines, joined)
+                records = self._plain_records(labels, lines.contents)
+                if self._serde is not None:
+                    records, failure = await self._encoded(self._serde, records)
 
-            kept: list[Line] = []
-            entries: list[Entry] = []
-            for line, result in zip(lines, results, strict=True):
-                if isinstance(result, Error):
-                    yield Chunk(kept, entries)
-                    raise Error(f"{line.place}: {result}") from result
-                if result is not None:
-                    kept.append(line)
-                    entries.append(result)
-            yield Chunk(kept, entries)
+            yield Chunk(records, len(joined) + 1)
+            if failure is not None:
+                raise Error(f"{self.place_of(failure.label)}: {failure.error}") from failure.error
 
-    def _plain_entries(self, lines: list[Line]) -> list[Entry]:
-        form = self._form
-        values = [line.data for line in lines]
-        if form.delimiter is None:
-            self._look_for_mistakes(lines, values)
-        self._count += len(lines)
+    def _plain_records(self, labels: list[int], contents: list[bytes]) -> RecordColumns:
+        form, count = self._form, len(labels)
+        self._count += count
 
-        keys = [form.key] * len(values)
+        keys = [form.key] * count
+        values: list[Any] = contents
         if form.separator:
-            parts = [value.partition(form.separator) for value in values]
+            parts = list(map(bytes.partition, contents, repeat(form.separator)))
             keys = [head if has_key else form.key for head, has_key, _ in parts]
             values = [tail if has_key else head for head, has_key, tail in parts]
             self._without_key_count += keys.count(None)
 
-        stored = [value or None for value in values] if form.has_tombstones else values
-        rest = map(repeat, (form.headers, form.partition, None))
-        return tuples_of(Entry, keys, stored, *rest)
+        return RecordColumns(
+            labels=labels,
+            keys=keys,
+            values=[value or None for value in values] if form.has_tombstones else values,
+            headers=[tuple(form.headers)] * count,
+            partitions=[form.partition] * count,
+            timestamps=[None] * count,
+        )
 
-    def _look_for_mistakes(self, lines: list[Line], values: list[bytes]) -> None:
+    def _look_for_mistakes(self, lines: Lines, joined: bytes) -> None:
         if not self._count:
-            self._first_line = values[0]
-        if self._first_binary is None and not _is_text(b"\n".join(values)):
+            self._first_line = lines.contents[0]
+        if self._first_binary is None and not _is_text(joined):
             self._first_binary = next(line for line in lines if not _is_text(line.data))
 
-    async def _encoded(self, serde: Serde, entries: list[Entry]) -> list[Entry | Error | None]:
-        """Replace the JSON of keys and values. An empty line is no JSON, and gives None."""
+    async def _encoded(self, serde: Serde, records: RecordColumns) -> _Outcome:
+        """Replace the JSON of keys and values. An empty line is no JSON, and gives no record."""
         form = self._form
-        blanks = [entry.key is None and not (entry.value or b"").strip() for entry in entries]
-        texts = [entry.value or None for entry in entries]
-        texts = [None if is_blank else text for is_blank, text in zip(blanks, texts, strict=True)]
-        values = await _encoded_parts(serde, form.value_subject, texts, form.message)
+        pairs = zip(records.keys, records.values, strict=True)
+        records = _selected(records, [key is not None or (x or b"").strip() for key, x in pairs])
 
-        plain_keys = [entry.key for entry in entries]
-        keys: Sequence[bytes | Error | None] = plain_keys
+        texts = [value or None for value in records.values]
+        values: list[Any] = await _encoded_parts(serde, form.value_subject, texts, form.message)
+        keys: list[Any] = records.keys
         if form.key_subject:
-            keys = await _encoded_parts(serde, form.key_subject, plain_keys)
+            keys = await _encoded_parts(serde, form.key_subject, records.keys)
 
-        results: list[Entry | Error | None] = []
-        for is_blank, key, value in zip(blanks, keys, values, strict=True):
-            if isinstance(key, Error):
-                results.append(key)
-            elif isinstance(value, Error):
-                results.append(value)
-            else:
-                entry = Entry(key, value, form.headers, form.partition, None)
-                results.append(None if is_blank else entry)
-        return results
+        records = records._replace(keys=keys, values=values)
+        for at, (key, value) in enumerate(zip(keys, values, strict=True)):
+            if isinstance(key, Error) or isinstance(value, Error):
+                failure = _WrongLine(records.labels[at], key if isinstance(key, Error) else value)
+                return _selected(records, [True] * at), failure
+        return records, None
 
-    def _json_entry(self, line: Line) -> Entry | None:
-        """Return the record of a line of --json-lines; None for an empty line. Raises Error."""
+    def _json_records(self, labels: list[int], contents: list[bytes]) -> _Outcome:
+        with suppress(Error):
+            return self._parsed(labels, contents), None
+
+        # The error of many lines doesn't tell which is the first wrong one.
+        for at, label in enumerate(labels):
+            try:
+                self._parsed([label], [contents[at]])
+            except Error as error:
+                return self._parsed(labels[:at], contents[:at]), _WrongLine(label, error)
+        raise AssertionError(f"no line from {self.place_of(labels[0])} on is wrong by itself")
+
+    def _parsed(self, labels: list[int], contents: list[bytes]) -> RecordColumns:
+        """Return the records of lines of --json-lines, without the empty ones. Raises Error."""
         form = self._form
-        if not _is_text(line.data):
-            raise Error("the line is not UTF-8: convert the file, for example with iconv")
-        if not (text := line.data.decode().strip()):
-            return None
+        try:
+            texts = [content.decode().strip() for content in contents]
+        except UnicodeDecodeError:
+            raise Error("the line is not UTF-8: convert the file, for example with iconv") from None
+        labels = list(compress(labels, texts))
+        keys, values, headers, partitions, timestamps, names = parse_lines([*filter(None, texts)])
+        self._has_decoded |= not names.isdisjoint(("key_decoded", "value_decoded"))
 
-        key, value, headers, partition, timestamp_ms = entry_of(text)
-        self._has_decoded |= bool(_DECODED.search(line.data))
+        if form.key is not None:
+            keys = [form.key if key is None else key for key in keys]
+        if form.has_tombstones:
+            values = [value or None for value in values]
+        if form.headers:
+            headers = [(*own, *form.headers) for own in headers]
         if form.partition is not None or "partition" in form.ignored:
-            partition = form.partition
-        return Entry(
-            key=form.key if key is None else key,
-            value=None if form.has_tombstones and not value else value,
-            headers=[*headers, *form.headers],
-            partition=partition,
-            timestamp_ms=None if "timestamp" in form.ignored else timestamp_ms,
-        )
+            partitions = [form.partition] * len(labels)
+        if "timestamp" in form.ignored:
+            timestamps = [None] * len(labels)
+        return RecordColumns(labels, keys, values, headers, partitions, timestamps)
 
     def notes(self) -> Iterator[str]:
         """Yield what the user may not expect in the stored records."""
@@ -178,11 +220,24 @@ class InputReader:
             yield f"{self._first_binary.place} is not UTF-8: such lines are sent unchanged"
 
 
-def _attempt(parse: Callable[[Line], Entry | None], line: Line) -> Entry | Error | None:
-    try:
-        return parse(line)
-    except Error as error:
-        return error
+def _script_records(labels: list[int], lines: Lines, parse: Callable[[Line], Entry]) -> _Outcome:
+    records = RecordColumns([], [], [], [], [], [])
+    for label, line in zip(labels, lines, strict=True):
+        try:
+            entry = parse(line)
+        except Error as error:
+            return records, _WrongLine(label, error)
+        records.labels.append(label)
+        records.keys.append(entry.key)
+        records.values.append(entry.value)
+        records.headers.append(tuple(entry.headers))
+        records.partitions.append(entry.partition)
+        records.timestamps.append(entry.timestamp_ms)
+    return records, None
+
+
+def _selected(records: RecordColumns, selectors: list[Any]) -> RecordColumns:
+    return RecordColumns._make(list(compress(column, selectors)) for column in records)
 
 
 async def _encoded_parts(

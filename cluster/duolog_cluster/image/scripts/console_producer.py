@@ -15,7 +15,7 @@ from duolog import Error, Producer
 
 from ...cli.common.text_input import Line
 from ...cli.records import produce
-from ...operations.record_lines import Entry
+from ...cli.records.produce_input import Entry
 from .arguments import ScriptParser, arguments_for, deprecated, is_true, pairs_of, properties_of
 
 _PROPERTIES: Final = {
