@@ -13,6 +13,7 @@ from duolog.core.cluster_metadata import TopicInfo
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
 from duolog_cluster.operations.health.availability import Availability
+from duolog_cluster.operations.name_patterns import matching
 from duolog_cluster.operations.plans import require_unchanged
 from duolog_cluster.operations.topic_plans import (
     ShownIds,
@@ -23,7 +24,6 @@ from duolog_cluster.operations.topic_plans import (
 )
 from duolog_cluster.operations.topics import (
     count_bound,
-    matching,
     replica_sizes,
     summaries,
 )

@@ -57,7 +57,10 @@ class Outcomes:
         if not self._failures:
             return
         if len(self._failures) + self._success_count == 1:
-            raise self._failures[0][1]
+            item, error = self._failures[0]
+            if item:
+                vars(error)["_failures"] = {item: copy(error)}
+            raise error
 
         failures = sorted(self._failures, key=lambda failure: _rank(failure[1]))
         worst = copy(failures[0][1])  # other calls may get the same error of a connection
@@ -65,7 +68,14 @@ class Outcomes:
         worst.args = ("; ".join(dict.fromkeys(texts)),)
         has_changed = self._is_write and self._success_count > 0
         worst.definite = not has_changed and all(error.definite for _, error in failures)
+        vars(worst)["_failures"] = dict(self._failures)
         raise worst from failures[0][1].__cause__
+
+
+def failures_of(error: Error) -> dict[str, Error]:
+    """Return the error of each failed item; nothing if a request has failed as a whole."""
+    failures: dict[str, Error] = vars(error).get("_failures", {})
+    return failures
 
 
 def _rank(error: Error) -> tuple[int, bool]:

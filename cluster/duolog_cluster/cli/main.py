@@ -158,7 +158,18 @@ def _main(arguments: Sequence[str] | None) -> int:
         return 2
     from contextvars import copy_context
 
+    if arguments is None and not verb[0].startswith("cli.servers."):  # the process is ours
+        _collect_rarely()
     return copy_context().run(_run, verb[0], words[1:])
+
+
+def _collect_rarely() -> None:
+    """Save the collector's visits to modules and records, which have no cycles to free."""
+    import atexit
+    import gc
+
+    gc.set_threshold(200_000)
+    atexit.register(gc.freeze)
 
 
 def _hint(word: str) -> str:

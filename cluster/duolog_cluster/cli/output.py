@@ -36,7 +36,8 @@ def _escape(found: re.Match[str]) -> str:
 
 def printable(text: object) -> str:
     """Return a name or a message as one line without control characters."""
-    return re.sub(_IN_LINE, _escape, str(text))
+    line = str(text)
+    return line if line.isprintable() else re.sub(_IN_LINE, _escape, line)
 
 
 def printable_bytes(data: bytes) -> bytes:

@@ -16,6 +16,7 @@ from duolog import Admin, AuthorizationError, Error, OffsetAndMetadata, TopicPar
 from duolog.admin.any_group import SHARE, find_share_group, positions
 from duolog.core.finished_offsets import decoded
 from duolog.values import GroupDescription
+from duolog.zk.trees import for_all
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import GroupIdNotFoundError, broker_error
 
@@ -49,13 +50,24 @@ def _require_no_members(group: GroupDescription) -> None:
 
 async def _require_readable(admin: Admin, topics: Sequence[str]) -> None:
     """A coordinator would change the offsets of the readable topics, and refuse the rest."""
-    for topic in topics if len(topics) > 1 else ():
-        try:  # this request needs the same permission
-            await admin.describe_producers([TopicPartition(topic, 0)], timeout=ANSWER_SECONDS)
+
+    async def probe(*names: str) -> None:  # this request needs the same permission
+        partitions = [TopicPartition(name, 0) for name in names]
+        await admin.describe_producers(partitions, timeout=ANSWER_SECONDS)
+
+    async def require(topic: str) -> None:
+        try:
+            await probe(topic)
         except AuthorizationError as error:
             raise type(error)(f"no ACL allows READ on topic {topic!r}") from error
         except Error:
-            continue  # offsets can also be set while a partition is offline
+            return  # offsets can also be set while a partition is offline
+
+    if len(topics) > 1:
+        try:
+            await probe(*topics)
+        except Error:
+            await for_all(topics, require)
 
 
 async def plan_reset(

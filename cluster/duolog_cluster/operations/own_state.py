@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from duolog import ZkClient
 from duolog_protocol.errors import NoAuthError
 
 from .phrases import counted
+
+if TYPE_CHECKING:
+    from duolog import ZkClient
 
 RECEIPTS_TOPIC: Final = "_duolog_copies"
 OWN_TOPICS: Final = {

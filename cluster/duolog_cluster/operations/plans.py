@@ -9,8 +9,9 @@ Source: Terraform's saved plans, and `git push --force-with-lease`.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from duolog_protocol.errors import Error
@@ -31,11 +32,19 @@ class StateChangedError(Error):
     """Something is no longer what the user was shown. Nothing was changed."""
 
 
+class BatchAction(NamedTuple):
+    """Changes several subjects with one request."""
+
+    act: Callable[[list[str]], Awaitable[Mapping[str, Error]]]
+    """Returns the error of each subject that has failed."""
+    max_count: int
+
+
 class ChangeStep(NamedTuple):
     """One request, or a few that change one thing."""
 
     subject: str
-    act: Callable[[], Awaitable[object]]
+    act: Callable[[], Awaitable[object]] | BatchAction
     report: str = ""
     """What to tell the user afterwards, such as "deleted orders"."""
 
@@ -55,8 +64,10 @@ class ChangePlan:
         """The word that a user of the console types to consent."""
         return self.steps[0].subject if len(self.steps) == 1 else "yes"
 
-    def add(self, subject: str, act: Callable[[], Awaitable[object]], report: str = "") -> None:
-        """Add a step."""
+    def add(
+        self, subject: str, act: Callable[[], Awaitable[object]] | BatchAction, report: str = ""
+    ) -> None:
+        """Add a step. Consecutive steps with the same `BatchAction` share requests."""
         self.steps.append(ChangeStep(subject, act, report))
 
     def expect(self, what: str, planned: object, read: Callable[[], Awaitable[object]]) -> None:
@@ -81,21 +92,39 @@ class ChangePlan:
             for condition in self.conditions:
                 await condition()
 
-        for at, step in enumerate(self.steps):
-            try:
-                await step.act()
-            except Error as error:
+        start = 0
+        while start < len(self.steps):
+            count, errors = await self._run_from(start)
+            for step in self.steps[start : start + count]:
+                if on_done and step.report and step.subject not in errors:
+                    on_done(step.report)
+            if errors:
+                error = next(iter(errors.values()))
                 if len(self.steps) > 1:
-                    error.add_note(self._progress(at))
-                raise
-            if on_done and step.report:
-                on_done(step.report)
+                    error.add_note(self._progress(start, start + count, errors))
+                raise error
+            start += count
 
-    def _progress(self, failed_at: int) -> str:
+    async def _run_from(self, start: int) -> tuple[int, Mapping[str, Error]]:
+        """Run one step or one batch. Returns the number of steps, and their errors."""
+        subject, action, _ = self.steps[start]
+        if not isinstance(action, BatchAction):
+            try:
+                await action()
+            except Error as error:
+                return 1, {subject: error}
+            return 1, {}
+
+        # A batch has no more steps than have succeeded, so an early failure still stops the rest.
+        candidates = self.steps[start : start + min(max(start, 1), action.max_count)]
+        subjects = [step.subject for step in takewhile(lambda x: x.act is action, candidates)]
+        return len(subjects), await action.act(subjects)
+
+    def _progress(self, start: int, end: int, errors: Mapping[str, Error]) -> str:
         subjects = [step.subject for step in self.steps]
-        parts = [f"done: {listed(subjects[:failed_at]) or 'nothing'}"]
-        parts.append(f"failed: {subjects[failed_at]}")
-        if rest := subjects[failed_at + 1 :]:
+        done = subjects[:start] + [name for name in subjects[start:end] if name not in errors]
+        parts = [f"done: {listed(done) or 'nothing'}", f"failed: {', '.join(errors)}"]
+        if rest := subjects[end:]:
             parts.append(f"not attempted: {listed(rest)}")
         return "; ".join(parts)
 

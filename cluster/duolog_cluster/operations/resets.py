@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from duolog import Admin, TopicPartition
 from duolog.arguments import exact_ms
 from duolog.values import OffsetSpec
 
-from .samples import Offsets
+if TYPE_CHECKING:
+    from .samples import Offsets
 
 
 async def offsets_at(admin: Admin, partitions: Sequence[TopicPartition], which: int) -> Offsets:
@@ -23,6 +25,8 @@ async def nearest_offsets(
     """Return the offsets within the logs that are nearest to offsets, a time or an `OffsetSpec`."""
     starts = await offsets_at(admin, partitions, OffsetSpec.EARLIEST)
     ends = await offsets_at(admin, partitions, OffsetSpec.LATEST)
+    if to in (OffsetSpec.EARLIEST, OffsetSpec.LATEST):
+        to = ends | starts if to == OffsetSpec.EARLIEST else ends
     wanted = ends | await offsets_at(admin, partitions, to) if isinstance(to, int) else to
     return {tp: min(max(wanted[tp], starts[tp]), ends[tp]) for tp in partitions if tp in wanted}
 

@@ -6,12 +6,16 @@ client find that out.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import asyncio
+from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
-from duolog import Admin, AuthorizationError, NewTopic, TopicPartition
+from duolog import Admin, AuthorizationError, Error, NewTopic, TopicPartition
 from duolog.admin.configs import elements_of, setting_text
+from duolog.admin.topics import TOPICS_PER_REQUEST
+from duolog.brokers.outcomes import failures_of
 from duolog.values import TopicDescription
 from duolog_protocol.broker.admin_messages import ConfigSource
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -23,12 +27,14 @@ from duolog_protocol.errors import (
 
 from .own_state import OWN_TOPICS, losses_of_deleting, losses_of_writing
 from .phrases import counted
-from .plans import ChangePlan, no_change, require_unchanged
+from .plans import BatchAction, ChangePlan, require_unchanged
 from .resets import by_topic
 from .retention import Changes, affects_records, losses_of_settings, stored_ranges
 from .samples import Offsets, count_offsets
 from .topics import PURGING_COMPACTED, replica_count
 
+_PARTITIONS_PER_REQUEST: Final = 1000
+"""More could exceed the timeout of a request, or the limit of Apache Kafka's controller."""
 ShownIds = Mapping[str, str | None]
 """The names of topics, each with the id that the user has seen, or with None."""
 
@@ -37,25 +43,54 @@ async def plan_creation(
     admin: Admin, topics: Sequence[NewTopic], *, if_not_exists: bool = False
 ) -> ChangePlan:
     """Plan new topics. With `if_not_exists`, an existing one must have the requested settings."""
+    by_name = {topic.name: topic for topic in topics}
+    existing: set[str] = set()
+
+    async def create(names: list[str], *, validate_only: bool = False) -> dict[str, Error]:
+        wanted = {name: by_name[name] for name in names if name not in existing}
+        call = admin.create_topics(wanted.values(), validate_only=validate_only)
+        errors = await _errors_by_topic(call, wanted)
+        if not if_not_exists:
+            return errors
+
+        present = [x for x, error in errors.items() if isinstance(error, TopicAlreadyExistsError)]
+        existing.update(present)
+        checks = [_errors_by_topic(_require_as_requested(admin, wanted[x]), [x]) for x in present]
+        errors = {name: error for name, error in errors.items() if name not in existing}
+        for differences in await asyncio.gather(*checks):
+            errors |= differences
+        return errors
+
+    action = BatchAction(create, _batch_count(topic.num_partitions for topic in topics))
+    for start in range(0, len(by_name), action.max_count):
+        names = [topic.name for topic in topics[start : start + action.max_count]]
+        if errors := await create(names, validate_only=True):
+            raise next(errors[name] for name in names if name in errors)
+
     plan = ChangePlan()
-
-    async def create(topic: NewTopic, *, validate_only: bool = False) -> bool:
-        try:
-            await admin.create_topics(topic, validate_only=validate_only)
-        except TopicAlreadyExistsError:
-            if not if_not_exists:
-                raise
-            await _require_as_requested(admin, topic)
-            return False
-        return True
-
     for topic in topics:
-        is_new = await create(topic, validate_only=True)
-        report = f"created {topic.name}" if is_new else f"{topic.name} exists"
-        plan.add(topic.name, partial(create, topic, validate_only=not is_new), report)
+        is_new = topic.name not in existing
+        plan.add(topic.name, action, f"created {topic.name}" if is_new else f"{topic.name} exists")
         if is_new and (topic.topic_configs or {}).get("cleanup.policy") != "compact":
             plan.losses += losses_of_writing(topic.name)
     return plan
+
+
+def _batch_count(partition_counts: Iterable[int]) -> int:
+    """Return how many of these topics one request may create or delete."""
+    largest = max([1, *partition_counts])
+    return max(min(TOPICS_PER_REQUEST, _PARTITIONS_PER_REQUEST // largest), 1)
+
+
+async def _errors_by_topic(call: Awaitable[object], names: Collection[str]) -> dict[str, Error]:
+    """Await a call that makes one request about these topics, and return the error of each."""
+    try:
+        await call
+    except Error as error:
+        failures = failures_of(error)
+        errors = {x: failures[f"topic {x!r}"] for x in names if f"topic {x!r}" in failures}
+        return errors or dict.fromkeys(names, error)
+    return {}
 
 
 async def _require_as_requested(admin: Admin, wanted: NewTopic) -> None:
@@ -102,30 +137,36 @@ async def plan_deletion(
 ) -> ChangePlan:
     """Plan the deletion of topics. `schemas` can say what the registry's topic contains."""
     plan = ChangePlan()
-
-    async def delete(name: str) -> None:
-        try:
-            await admin.delete_topics(name)
-        except UnknownTopicOrPartitionError:
-            if not if_exists:
-                raise
-
     existing = dict(shown)
-    for name in shown if if_exists else ():
-        try:
-            await admin.describe_topics(name)
-        except UnknownTopicOrPartitionError:
-            del existing[name]
+
+    def without_missing(errors: dict[str, Error]) -> dict[str, Error]:
+        ignored = UnknownTopicOrPartitionError if if_exists else ()
+        return {name: error for name, error in errors.items() if not isinstance(error, ignored)}
+
+    async def delete(names: list[str]) -> dict[str, Error]:
+        names = [name for name in names if name in existing]
+        return without_missing(await _errors_by_topic(admin.delete_topics(names), names))
+
+    if if_exists and shown:
+        errors = await _errors_by_topic(admin.describe_topics(list(shown)), shown)
+        if others := without_missing(errors):
+            raise next(iter(others.values()))
+        existing = {name: shown_id for name, shown_id in shown.items() if name not in errors}
 
     # A single request checks itself, and also reaches a topic that is too damaged to be described.
+    topics = []
     if len(shown) > 1 or any(shown_id or losses_of_deleting(x) for x, shown_id in shown.items()):
-        await _resolve(admin, plan, existing)
+        topics = await _resolve(admin, plan, existing)
+
+    # `Admin` refuses to delete one of the cluster's own topics together with others.
+    batched = BatchAction(delete, _batch_count(len(topic.partitions) for topic in topics))
     for name in shown:
+        action = BatchAction(delete, 1) if name in OWN_TOPICS else batched
         if name in existing:
-            plan.add(name, partial(delete, name), f"deleted {name}")
+            plan.add(name, action, f"deleted {name}")
             plan.losses += losses_of_deleting(name, schemas)
         else:
-            plan.add(name, no_change, f"{name} does not exist")
+            plan.add(name, action, f"{name} does not exist")
     return plan
 
 

@@ -1,9 +1,8 @@
-"""Summarizes, selects and clones topics."""
+"""Summarizes and clones topics."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
 from duolog import Admin, TopicPartition, UnknownTopicOrPartitionError
@@ -96,13 +95,6 @@ def count_bound(topic: TopicSummary, starts: Offsets, ends: Offsets, *, is_compa
     if all(tp in starts and tp in ends for tp in partitions):
         return "<=" if has_gaps else ""
     return "~" if has_gaps else ">="
-
-
-def matching(names: Iterable[str], pattern: str) -> list[str]:
-    """Select topics or groups with `*`, `?` and `[]`. These do not match a leading underscore."""
-    if not pattern.startswith("_"):
-        names = [each for each in names if not each.startswith("_")]
-    return sorted(each for each in names if fnmatchcase(each, pattern))
 
 
 def partitions_in(topic: TopicDescription) -> list[TopicPartition]:

@@ -181,10 +181,11 @@ def _row(change: Change) -> tuple[object, ...]:
 async def partitions_of(admin: Admin, topics: Sequence[str]) -> list[TopicPartition]:
     """Return the partitions that the arguments name. Raises ConfigError."""
     found: dict[TopicPartition, None] = {}
+    described = await admin.describe_topics(list({x.partition(":")[0]: None for x in topics}))
+    partitions = {topic.name: topic.partitions for topic in described}
     for text in topics:
         name, colon, numbers = text.partition(":")
-        (topic,) = await admin.describe_topics([name])
-        known = [each.partition for each in topic.partitions]
+        known = dict.fromkeys(each.partition for each in partitions[name])
         if colon and not re.fullmatch(r"\d+(,\d+)*", numbers):
             raise UsageError(
                 "TOPIC", text, f"invalid topic {text!r}: expected TOPIC or TOPIC:PARTITION,..."

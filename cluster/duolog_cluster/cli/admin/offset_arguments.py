@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from duolog import TopicPartition
 from duolog_runtime.problems import UsageError
 
 from ...operations.resets import by_topic
-from ...operations.samples import Offsets
+
+if TYPE_CHECKING:
+    from ...operations.samples import Offsets
 
 FORM: Final = "TOPIC:PARTITION=OFFSET,..."
 _PAIRS_PER_WORD: Final = 1000

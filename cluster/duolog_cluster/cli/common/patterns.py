@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterable
 
-from ...operations.topics import matching
+from ...operations.name_patterns import matching
 from ..output import print_line
 from .consent import print_next_step
 from .notices import say

@@ -10,9 +10,9 @@ import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from duolog import Admin, Consumer, Error, Producer, TopicPartition, ZkClient
+from duolog import Error
 from duolog.admin.batches import Brokers
 from duolog.brokers.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
@@ -22,6 +22,9 @@ from duolog_runtime.name_lookup import open_streams
 
 from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say, warn
+
+if TYPE_CHECKING:
+    from duolog import Admin, Consumer, Producer, TopicPartition, ZkClient
 
 GIVE_UP_S: Final = 4.0
 PATIENCE_S: Final[ContextVar[float | None]] = ContextVar("patience", default=None)
@@ -37,7 +40,7 @@ _BROKER_ADVICE: Final = (
     f"start your brokers, or specify a different address with -b. {_FOR_DEVELOPMENT}"
 )
 Address = tuple[str, int]
-Client = TypeVar("Client", bound=Admin | Consumer[Any, Any] | Producer)
+Client = TypeVar("Client", bound="Admin | Consumer[Any, Any] | Producer")
 
 
 @asynccontextmanager

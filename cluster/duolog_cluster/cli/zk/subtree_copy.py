@@ -10,8 +10,8 @@ from duolog import ZkClient
 from duolog_runtime.problems import UsageError
 
 from ...operations.phrases import counted
-from ...operations.znode_copy import copy_subtree
-from ...operations.znode_plans import check_acl, list_subtree
+from ...operations.znode_copy import SubtreeCopy, list_source
+from ...operations.znode_plans import check_acl
 from ..common.consent import add_consent
 from ..common.notices import say
 from ..common.waiting import zk_connected
@@ -54,19 +54,20 @@ async def copy(zk: ZkClient, options: argparse.Namespace) -> None:
     if acl not in (None, "source", "keep"):
         acl = parse_acl(options.acl)
         check_acl(acl)
-    kept: list[str] = []
     async with AsyncExitStack() as stack:
         other = zk
         if options.to:
             client = ZkClient(options.to, **options.connection.zk_arguments())
             connecting = zk_connected(client, options.to, as_json=options.json)
             other = await stack.enter_async_context(connecting)
-        targets = [target + path[len(source) :] for path in await list_subtree(zk, options.path)]
+        by_depth = await list_source(zk, source)
+        targets = [target + znode.suffix for level in by_depth for znode in level]
         await require_consent(other, targets, is_confirmed=options.yes)
-        count = await copy_subtree(
-            zk, source, other, target, acl, overwrite=options.overwrite, on_kept=kept.append
-        )
-    if kept:
+        copying = SubtreeCopy(zk, source, other, target, acl, overwrite=options.overwrite)
+        await copying.run(by_depth)
+
+    count = copying.count
+    if kept := copying.kept:
         text = f"kept the ACL of {counted(len(kept), 'znode')}, first {kept[0]}"
         say(
             f"{text}: the source's ACL is more permissive; use --acl source to copy it anyway",

@@ -13,6 +13,7 @@ from duolog.values import GroupDescription, OffsetSpec
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker.activity_messages import ClientRequests, DescribeActivityResponse
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import broker_error
 
 from ..health.hanging_transactions import find_blockers
 from ..layouts import LayoutReader
@@ -66,6 +67,32 @@ class GroupObserver:
             raise
         offsets = await any_group.positions(admin, name, is_share=bool(shared))
         return (await self.observe(admin, layout, [group], {name: offsets}, is_list=False))[name]
+
+    async def describe_together(
+        self, admin: Admin, names: Sequence[str], layout: Layout
+    ) -> dict[str, GroupReport]:
+        """Observe existing consumer groups as `describe` does, with shared requests.
+
+        Raises Error if any of them can't be read at once.
+        """
+        groups = await admin.describe_consumer_groups(names, timeout=ANSWER_SECONDS)
+        fetched = await calls_of(admin).ask_groups(
+            gm.OFFSET_FETCH,
+            names,
+            lambda part: gm.OffsetFetchRequest(
+                tuple([gm.OffsetFetchGroup(name, None, -1, None) for name in part]), False
+            ),
+            lambda response: response.groups,
+            ANSWER_SECONDS,
+        )
+        committed: dict[str, Offsets] = {name: {} for name in names}
+        for name, offsets in committed.items():
+            for commit in fetched[name].result.partitions:
+                if commit.error_code:
+                    raise broker_error(commit.error_code)
+                if commit.offset != gm.UNKNOWN_OFFSET:
+                    offsets[TopicPartition(commit.topic, commit.partition)] = commit.offset
+        return await self.observe(admin, layout, groups, committed, is_list=False)
 
     async def observe(
         self,
