@@ -565,3 +565,17 @@ def test_an_installation_compiles_with_the_tested_version_of_mypy() -> None:
     major, minor = map(int, locked)
     needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
     assert f"mypy>={major}.{minor},<{major}.{minor + 1}" in needed
+
+
+def test_the_parts_of_a_consumer_do_not_assign_each_others_fields() -> None:
+    """The records of a partition, a call or a job are data, which several parts fill in."""
+    records = {"state", "known", "each", "receipt", "call", "job", "queued", "subscription"}
+    records |= {"current", "backlog", "error", "metrics", "_counts"}
+    paths = [path for path in sources("duolog") if "consumer" in path.parts]
+    assert len(paths) > 20
+    for path in paths:
+        for node in ast.walk(parsed(path)):
+            if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
+                owners = ast.unparse(node.value).split(".")
+                is_allowed = owners == ["self"] or records.intersection(owners)
+                assert is_allowed, f"{path.name}:{node.lineno}: {ast.unparse(node)}"

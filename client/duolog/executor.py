@@ -106,6 +106,10 @@ class Executor:
             seconds -= 0.05
         return True
 
+    def abandon(self) -> None:
+        """Let the process exit without waiting for these calls."""
+        self.is_abandoned = True
+
     def shorten_exit(self) -> None:
         """Record that a wait for the calls was cancelled, so the exit has only its usual limit."""
         self._exit_seconds = min(self._exit_seconds, EXIT_SECONDS)

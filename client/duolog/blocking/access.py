@@ -17,10 +17,8 @@ from .exit_status import fail_at_exit
 
 if TYPE_CHECKING:
     from ..arguments import Headers
-    from ..consumer.commits import Commits
     from ..consumer.consumer import Consumer
     from ..consumer.readers import Reader
-    from ..consumer.record_taker import Call
     from ..core.accumulator import TopicQueues
     from ..core.producer_batch import Header
     from ..producer.producer import Producer, RecordFuture
@@ -77,16 +75,17 @@ class ConsumerAccess(ClientAccess):
 
     def __init__(self, consumer: Consumer[Any, Any]) -> None:
         super().__init__(consumer)
-        self._consumer = consumer
-        self.source = consumer._source
-        self.taker = consumer._taker
+        self.parts = parts = consumer._parts
+        self.source, self.taker = parts.source, parts.taker
+        self.limit = consumer._limit
+        """Returns the maximum number of records for one `getmany`. Raises ValueError."""
 
     def is_in_run(self) -> bool:
-        return self._consumer._runner is not None
+        return self.parts.runner is not None
 
     def on_exit(self) -> None:
-        if self._consumer._runner is not None:
-            self._consumer._runner.is_exiting = True
+        if self.parts.runner is not None:
+            self.parts.runner.on_exit()
 
     def on_stop_interrupted(self) -> None:
         if self.source.hand_over.calls is not None:
@@ -94,24 +93,9 @@ class ConsumerAccess(ClientAccess):
 
     def has_uncommitted_records(self) -> bool:
         """Return whether records in progress have held back an automatic commit."""
-        is_committing = self._consumer._enable_auto_commit and self._consumer._group_id is not None
+        settings = self.parts.settings
+        is_committing = settings.enable_auto_commit and settings.group_id is not None
         return is_committing and bool(self.taker.in_progress())
-
-    def limit(self, max_records: int | None) -> int:
-        """Return the maximum number of records for one `getmany`. Raises ValueError."""
-        return self._consumer._limit(max_records)
-
-    async def stop(self, reader: Reader, is_normal: bool) -> None:
-        """Do the work of `stop` for a reader. `is_normal` finishes its records."""
-        await self._consumer._stop(reader, is_normal)
-
-    async def commit(self, call: Call, offsets: Any, timeout: float | None) -> None:
-        """Do the work of `commit` for a reader."""
-        await self._consumer._commit(call, offsets, timeout)
-
-    def transaction_commits(self) -> Commits:
-        """Return the offsets for a producer's transaction."""
-        return self._consumer._transaction_commits()
 
 
 class ProducerAccess(ClientAccess):
@@ -120,32 +104,24 @@ class ProducerAccess(ClientAccess):
     def __init__(self, producer: Producer) -> None:
         super().__init__(producer)
         self._producer = producer
-        self.appender = producer._appender
-        self.unseen = producer._unseen
+        self.parts = producer._parts
+        self.appender, self.unseen = self.parts.appender, self.parts.unseen
         self.partitioner = producer._partitioner
         self.serializers = producer._serializers
         self.has_serializer = producer._has_serializer
         self.max_block_seconds = producer._max_block_ms / 1000
 
     def flush_limit_ms(self) -> int:
-        if self._producer._transactions is not None:
+        if self.parts.transactions is not None:
             return 0  # the stop aborts the records of an open transaction
-        return self._producer._accumulator_settings.delivery_timeout_ms
+        return self.parts.settings.buffer.delivery_timeout_ms
 
     async def flush(self) -> None:
-        await self.deliver(None)
-
-    async def deliver(self, timeout: float | None) -> None:
-        """Do the work of `flush`, without raising the failures of records."""
-        await self._producer._flush(timeout)
-
-    async def stop(self, timeout: float | None) -> None:
-        """Do the work of `stop`, without raising the failures of records."""
-        await self._producer._stop(timeout)
+        await self.parts.flush(None)
 
     async def stop_at_exit(self) -> None:
         try:
-            await self.stop(None)
+            await self.parts.stop(None)
         finally:
             if error := self.unseen.take(is_last=True):
                 LOG.error("the process will exit with status 1, because %s", error)
@@ -162,7 +138,7 @@ class ProducerAccess(ClientAccess):
         await self._producer._in_transaction(step, caller, timeout)
 
     def has_records(self) -> bool:
-        return not self._producer._accumulator.is_empty
+        return not self.parts.accumulator.is_empty
 
     def serialized(
         self, topic: str, value: Any, key: Any, headers: Headers | None
@@ -181,11 +157,11 @@ class ProducerAccess(ClientAccess):
 
         The caller holds the lock of the clients' thread, which this call wakes if it has work.
         """
-        producer = self._producer
+        parts = self.parts
         topic, value, key, partition, timestamp_ms, headers = outgoing
         if not self.appender.topics:  # the producer does not run
             return None
-        flush_count = producer._accumulator.flush_count
+        flush_count = parts.accumulator.flush_count
         queues = self.appender.topics.get(topic)
         record = NewRecord(
             value, key, partition, timestamp_ms, headers, is_urgent, self.serializers
@@ -194,16 +170,16 @@ class ProducerAccess(ClientAccess):
         if queues is None or (partition is not None and partition >= len(queues.queues)):
             return None
         current = None
-        if producer._transactions is not None:
-            current = producer._transactions.open_transaction()
+        if parts.transactions is not None:
+            current = parts.transactions.open_transaction()
             current.check_open()
-        producer._batcher.check_size(record)
+        parts.batcher.check_size(record)
         future: RecordFuture | None = None
-        sender, wake = producer._sender, self.appender.loop.call_soon_threadsafe
+        sender, wake = parts.sender, self.appender.loop.call_soon_threadsafe
         try:
-            queue = producer._batcher.queue_with_room(queues, record)
+            queue = parts.batcher.queue_with_room(queues, record)
             if queue is not None and (current is None or queue in current.queues):
-                future = producer._batcher.add(queue, record, int(producer._clock.now_ms()))
+                future = parts.batcher.add(queue, record, int(parts.core.clock.now_ms()))
             if is_urgent:
                 wake(sender.send_now)
             elif record.needs_wake:
@@ -222,4 +198,4 @@ class ProducerAccess(ClientAccess):
     async def queues_of(self, topic: str, timeout: float) -> TopicQueues:
         """Wait for the metadata of a topic, and return its partitions."""
         await self._producer.partitions_for(topic, timeout)
-        return self._producer._sender.queues_of(self._producer._cluster.metadata.topics[topic])
+        return self.parts.sender.queues_of(self.parts.cluster.metadata.topics[topic])

@@ -13,7 +13,7 @@ from duolog_protocol.apis import AnyApi
 
 from ..clock import Clock, SystemClock
 from ..lifecycle import ClientLifecycle, Stage
-from .cluster_client import ClusterClient
+from .cluster_client import ClusterClient, TopicUser
 from .security import checked_security
 from .settings import addresses, cluster_settings, random_source
 
@@ -79,6 +79,7 @@ class ClientCore(ClientLifecycle):
         apis: dict[int, AnyApi],
         on_change: Callable[[], None],
         *,
+        user: TopicUser | None = None,
         may_create_topics: bool = False,
     ) -> ClusterClient:
         """Begin the start. The client builds its parts on the result, and then calls `connect`."""
@@ -94,6 +95,7 @@ class ClientCore(ClientLifecycle):
             rng=self.rng,
             on_change=on_change,
             apis=apis,
+            user=user,
         )
         return self.cluster
 

@@ -48,6 +48,7 @@ async def ask_leaders(
     began_ms = cluster.clock.now_ms()
 
     async def attempt(_limit_ms: int) -> None:
+        cluster.topics.use(topics)  # a retry must refresh them, whichever call has looked them up
         by_leader: dict[int, list[TopicPartition]] = {}
         with Outcomes() as outcomes:
             for tp in partitions:
@@ -74,7 +75,7 @@ async def ask_leaders(
 
     topics = sorted({tp.topic for tp in partitions})
     await cluster.until_topics(topics, left_ms())
-    cluster.topics.update(topics)  # a retry must refresh those that another call has looked up
+    cluster.topics.use(topics)
 
     # A topic may have more partitions since the last refresh.
     if names := tuple(sorted({tp.topic for tp in partitions if not _is_known(cluster, tp)})):

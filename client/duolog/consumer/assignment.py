@@ -61,6 +61,11 @@ class Assignment:
             self.subscription.is_resolved = False
             self.states.clear()
 
+    def forget_topics(self, topics: Iterable[str]) -> None:
+        """Drop what is known of topics that the consumer no longer reads."""
+        for name in topics:
+            self._first_counts.pop(name, None)
+
     def add(self, partition: TopicPartition) -> PartitionPosition:
         """Add a partition from the group. It keeps a seek that the rebalance has interrupted."""
         state = self.states[partition] = PartitionPosition(*partition)

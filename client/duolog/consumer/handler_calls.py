@@ -210,12 +210,17 @@ class HandlerCalls:
         if self.is_caller:
             self._stopping_count += 1
 
+    def limit(self, deadline_ms: int) -> None:
+        """Set the time after which the threads are abandoned, unless an earlier one is set."""
+        self.deadline_ms = min(self.deadline_ms, deadline_ms)
+
     def abandon(self, *, also_at_exit: bool) -> None:
         """Wait for the threads no longer. Otherwise the exit still gives them a short time."""
         if self._threads is not None:
             self.is_abandoned = True
             self._threads.shorten_exit()
-            self._threads.is_abandoned |= also_at_exit
+            if also_at_exit:
+                self._threads.abandon()
 
     def close(self) -> None:
         """Let each thread end after its call."""

@@ -6,25 +6,61 @@ from collections.abc import Iterable
 
 from duolog_protocol.types import TopicPartition
 
+from ..arguments import Names, Partitions, listener_methods, names
+from ..arguments import partitions as as_partitions
+from ..brokers.cluster_client import check_topic
 from ..core.subscription import Subscription
 from ..values import ConsumerRebalanceListener
 from .assignment import Origin
 from .record_source import RecordSource
+from .settings import ConsumerSettings
 
 
 class Selection:
     """Serves `subscribe`, `assign` and `unsubscribe`. The `Assignment` has the resulting state."""
 
-    def __init__(self, source: RecordSource) -> None:
+    def __init__(self, source: RecordSource, settings: ConsumerSettings) -> None:
         self._source = source
         self._assignment = source.assignment
-        self.listener: ConsumerRebalanceListener | None = None
+        self._group_id = settings.group_id
+        self.required_topics = settings.topics
+        """The constructor's topics, which `start` awaits unless the program has replaced them."""
+        self._listener: ConsumerRebalanceListener | None = None
         self._metadata_version = 0
 
     @property
     def _is_connected(self) -> bool:
         is_joined = not self._assignment.has_group or self._source.member is not None
         return self._source.life.is_running and is_joined
+
+    def subscribe(
+        self, topics: Names, pattern: str | None, listener: ConsumerRebalanceListener | None
+    ) -> None:
+        """Do the work of `Consumer.subscribe`."""
+        listener_methods(listener)
+        wanted = frozenset(names("topics", topics))
+        if bool(wanted) == (pattern is not None):
+            raise ValueError("subscribe needs either topics or a pattern")
+        for each in wanted:
+            check_topic(each)
+        subscription = Subscription(wanted, pattern)
+        self._source.life.check_not_stopped()
+        self.required_topics, self._listener = (), listener
+        self.change(Origin.SUBSCRIPTION, subscription)
+
+    def assign(self, wanted: Partitions) -> None:
+        """Do the work of `Consumer.assign`."""
+        self._source.life.check_not_stopped()
+        if self._group_id is not None and self._assignment.origin is Origin.SUBSCRIPTION:
+            raise ValueError(
+                f"group {self._group_id!r} assigns the partitions: call unsubscribe before assign"
+            )
+        self.change(Origin.PROGRAM, self._assignment.subscription, as_partitions(wanted))
+
+    def unsubscribe(self) -> None:
+        """Do the work of `Consumer.unsubscribe`."""
+        self.required_topics = ()
+        self.change(Origin.NOWHERE, Subscription())
 
     def change(
         self, origin: Origin, subscription: Subscription, partitions: Iterable[TopicPartition] = ()
@@ -67,7 +103,7 @@ class Selection:
         if self._assignment.origin is not Origin.SUBSCRIPTION or not self._is_connected:
             return
         if self._source.member is not None:
-            self._source.member.listener = self.listener
+            self._source.member.use_listener(self._listener)
         subscription = self._assignment.subscription
         has_pattern = subscription.pattern is not None
         self._source.cluster.follow(subscription.names, all_topics=has_pattern, is_fresh=is_fresh)

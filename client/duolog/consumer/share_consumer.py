@@ -30,6 +30,7 @@ from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, names
 from ..brokers.client_core import ClientCore
+from ..brokers.cluster_client import TopicUser
 from ..brokers.connection import Purpose
 from ..brokers.coordinator_calls import Coordinators
 from ..brokers.settings import (
@@ -194,7 +195,8 @@ class ShareConsumer:
         A new group with the default settings gets the records that are written from now on.
         Raises TransportError, and BrokerError if the group does not accept this consumer.
         """
-        cluster = self._cluster = self._core.open(ALL_APIS, self._changed.set)
+        user = TopicUser(lambda: self._topics)
+        cluster = self._cluster = self._core.open(ALL_APIS, self._changed.set, user=user)
         self._epoch = share.FIRST_EPOCH
         self._heartbeats: asyncio.Task[None] | None = None
         self._names = self._group_id, f"{self._core.rng.getrandbits(128):032x}"

@@ -158,6 +158,7 @@ class Accumulator:
         """Drop the queues of a topic, which must be empty."""
         for queue in self.topics.pop(topic).queues:
             del self._queues[topic, queue.partition]
+            self._active.pop(queue, None)
 
     def forget_producer_id(self) -> None:
         """Request a new producer id; another cluster may give the old one to a second producer."""

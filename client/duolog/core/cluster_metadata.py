@@ -127,6 +127,13 @@ class ClusterMetadata:
             if self.is_absent(name):
                 del self.topics[name]
 
+    def forget(self, names: Iterable[str]) -> None:
+        """Drop topics that are no longer refreshed."""
+        for name in names:
+            if self.id_of(name):
+                self.has_all_topics = False
+            self.topics.pop(name, None)
+
     def matching_topics(self, pattern: re.Pattern[str]) -> frozenset[str]:
         """Return the names of the topics that match, without internal topics."""
         usual = [x.name for x in self.topics.values() if x.partitions and not x.is_internal]

@@ -119,6 +119,10 @@ class ConsumerMembership:
             self.phase = Phase.JOINING
         return self._continue(now_ms)
 
+    def on_asked(self, now_ms: int | None) -> None:
+        """Record when the program has last asked for records; None while it waits for them."""
+        self.polled_ms = now_ms
+
     def on_poll(self, now_ms: int) -> list[Effect]:
         """Join again if the member has left because the program did not ask for records."""
         return self.subscribe(self._topics, now_ms) if self.phase is Phase.IDLE else []

@@ -233,6 +233,10 @@ class GroupMembership:
         """True if the group has assigned partitions for the current topics."""
         return self.phase is Phase.STABLE
 
+    def on_asked(self, now_ms: int | None) -> None:
+        """Record when the program has last asked for records; None while it waits for them."""
+        self.polled_ms = now_ms
+
     def on_poll(self, now_ms: int) -> list[Effect]:
         """Join again if the member has left because the program did not ask for records."""
         if self.phase is not Phase.IDLE:

@@ -40,15 +40,15 @@ class BatchProducer(Producer):
         is too large for the topic fails, since it can't be split. Raises the errors of `send`.
         """
         self._check()
-        accumulator = self._accumulator
+        accumulator = self._parts.accumulator
         queues = accumulator.topics.get(topic)
         if queues is None or partition >= len(queues.queues):
             queues = await self._queues_of(topic, None)
         queue = queues.queues[partition]
-        if self._transactions is not None:
-            transaction = self._transactions.open_transaction()
+        if self._parts.transactions is not None:
+            transaction = self._parts.transactions.open_transaction()
             transaction.check_open()
-            self._transactions.add_partition(transaction, queue)
+            self._parts.transactions.add_partition(transaction, queue)
 
         size_bytes, now_ms = HEADER_BYTES + len(records.data), int(self._clock.now_ms())
         future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
@@ -60,7 +60,7 @@ class BatchProducer(Producer):
         accumulator.close_full(queue)
         accumulator.open_batch(queue, batch, now_ms, accumulator.flush_count, is_due=True)
         accumulator.close_full(queue)
-        self._sender.wake()
+        self._parts.sender.wake()
         return future
 
     def _encoder(self) -> Callable[[ProducerBatch], bytes]:
@@ -72,7 +72,7 @@ class BatchProducer(Producer):
                 return encode_records(batch)
             return encode_batch_header(
                 records.data,
-                attributes=records.codec | (TRANSACTIONAL_BIT if self._transactions else 0),
+                attributes=records.codec | (TRANSACTIONAL_BIT if self._parts.transactions else 0),
                 last_offset_delta=records.records_count - 1,
                 base_timestamp=records.base_timestamp,
                 max_timestamp=records.max_timestamp,

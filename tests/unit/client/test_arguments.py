@@ -209,7 +209,7 @@ def test_every_exception_of_the_client_is_importable_from_the_package() -> None:
 
 
 def test_an_address_may_name_a_listener_but_not_another_protocol() -> None:
-    assert Producer(bootstrap_servers="PLAINTEXT_HOST://a:1")._core.addresses == [("a", 1)]
+    assert Producer(bootstrap_servers="PLAINTEXT_HOST://a:1")._parts.core.addresses == [("a", 1)]
     with pytest.raises(duolog.ConfigError, match="security_protocol"):
         Producer(bootstrap_servers="SSL://a:1")
 

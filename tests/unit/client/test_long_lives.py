@@ -6,6 +6,7 @@ import asyncio
 import gc
 import traceback
 import weakref
+from unittest import mock
 
 import pytest
 
@@ -70,7 +71,11 @@ async def test_a_producer_forgets_a_deleted_topic_and_can_use_its_name_again(sce
             await producer.send_and_wait("t", b"a", partition=0)
             await scene.admin.delete_topics("reply")
             await scene.world.sleep(5)
-            assert producer._cluster.topics == producer._cluster.metadata.topics.keys() == {"t"}
+            assert (
+                producer._parts.core.cluster.topics.names
+                == producer._parts.core.cluster.metadata.topics.keys()
+                == {"t"}
+            )
         assert (await producer.send_and_wait("t", b"a", partition=0)).offset == 2
 
 
@@ -101,7 +106,7 @@ def test_a_stopped_blocking_consumer_is_freed(duolog_cluster) -> None:
     assert [each() for each in consumers[:2]] == [None, None]  # a thread may hold the last ones
 
 
-@pytest.mark.parametrize("text", ["[::1]", "::1", "[::1]:7", " [::1]:7"])
+@pytest.mark.parametrize("text", ["[::1]", "::1", "[::1]:7", " [::1]:7", "::1:7"])
 def test_all_clients_read_an_ipv6_address_alike(text) -> None:
     kafka, zookeeper = (7, 7) if text.endswith("7") else (9092, 2181)
     assert parse_servers(text) == [("::1", kafka)]
@@ -117,3 +122,43 @@ async def test_a_tree_deeper_than_the_stack_is_created_and_deleted() -> None:
         await asyncio.gather(*[zk.create(f"/d/{number}") for number in range(600)])
         await zk.delete("/d", recursive=True)
         assert await zk.exists("/d") is None
+
+
+@simulated(**QUICK)
+async def test_assign_after_unsubscribe_continues_at_the_last_commit(scene: Scene) -> None:
+    await scene.write("abc")
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.subscribe("t")
+        await consumer.getone()
+        await consumer.commit({T0: 3})
+        consumer.seek(T0, 1)
+        consumer.unsubscribe()
+        consumer.assign(T0)
+        began_ms = scene.world.elapsed_ms
+        assert await consumer.position(T0) == 1
+        assert scene.world.elapsed_ms - began_ms < 1_000
+
+
+@simulated(**QUICK)
+async def test_a_consumer_forgets_the_topics_that_it_no_longer_reads(scene: Scene) -> None:
+    async def read(topic):
+        await producer.send_and_wait(topic, b"a")
+        consumer.assign(TopicPartition(topic, 0))
+        await consumer.getone()
+        await consumer.commit()
+
+    await scene.admin.create_topics(["deleted", "idle", "read"])
+    settings = {"group_id": "g", "metadata_max_age_ms": 20_000, "fetch_max_wait_ms": 20_000}
+    async with scene.cluster.producer() as producer, scene.cluster.consumer(**settings) as consumer:
+        known, commits = consumer._core.cluster.metadata, consumer._source.commits()
+        for topic in ("deleted", "idle", "read"):
+            await read(topic)
+        await scene.admin.delete_topics("deleted")
+        await scene.world.sleep(70)
+        assert known.topics.keys() == {"idle", "read"}
+
+        with mock.patch("duolog.core.used_topics.IDLE_MS", 60_000):
+            await scene.world.sleep(30)
+        assert known.topics.keys() == {tp.topic for tp in commits._committers} == {"read"}
+        await read("idle")
+        assert await consumer.committed(TopicPartition("idle", 0)) == 2

@@ -46,7 +46,7 @@ async def test_each_kept_future_has_the_offset_of_its_record_among_dropped_ones(
 async def test_dropped_futures_are_used_again(scene) -> None:
     producer = await scene.producer()
     await producer.send("t", b"a")
-    (batch,) = [x.open for x in producer._accumulator.topics["t"].queues]
+    (batch,) = [x.open for x in producer._parts.accumulator.topics["t"].queues]
     for _ in range(100):
         await producer.send("t", b"a")
     assert len(batch.records) == 101 and len(list(filter(None, batch.handles))) <= 3
@@ -107,7 +107,7 @@ async def test_single_records_continue_across_batches_and_markers(scene) -> None
 @simulated()
 async def test_a_producer_that_outruns_its_broker_stays_within_its_buffer(scene) -> None:
     producer = await scene.producer(buffer_memory=20_000, batch_size=2_000)
-    accumulator, largest = producer._accumulator, 0
+    accumulator, largest = producer._parts.accumulator, 0
     for number in range(3_000):
         await producer.send("t", bytes([97 + number % 26]) * 100)
         (queue,) = accumulator.topics["t"].queues

@@ -110,9 +110,9 @@ async def test_unseen_failures_take_bounded_memory(address):
     async with Producer(**address) as producer:
         for count in range(1, 51):
             await producer.send("keyed", b"")
-            await producer._flush(None)
+            await producer._parts.flush(None)
             assert producer.metrics().records_failed == count
-        assert len(producer._unseen._futures) <= 3
+        assert len(producer._parts.unseen._futures) <= 3
         with pytest.raises(InvalidRecordError, match="50 records"):
             await producer.flush()
 

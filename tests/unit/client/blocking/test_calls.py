@@ -116,7 +116,7 @@ def test_batches_of_the_default_size_grow_for_large_records(
     servers = cluster.bootstrap_servers
     with BlockingProducer(bootstrap_servers=servers, linger_ms=60_000, **settings) as producer:
         producer.send_and_wait(name, b"")
-        queue = producer._access._producer._accumulator.topics[name].queues[0]
+        queue = producer._access._producer._parts.accumulator.topics[name].queues[0]
 
         def largest_count(burst):
             with producer._life.thread.lock:  # nothing is sent meanwhile

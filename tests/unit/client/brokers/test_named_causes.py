@@ -47,7 +47,7 @@ async def test_a_wrong_advertised_address_is_named(cluster, caplog, monkeypatch)
         async with Producer(bootstrap_servers=cluster.address) as producer:
             await producer.partitions_for("t")
             sent = await producer.send("t", b"x")
-            producer._sender._iterate(producer._cluster.clock.now_ms() + 200_000)
+            producer._parts.sender._iterate(producer._parts.core.cluster.clock.now_ms() + 200_000)
             with pytest.raises(RecordExpiredError, match=advice):
                 await sent
 

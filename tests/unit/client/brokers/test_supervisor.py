@@ -234,7 +234,7 @@ async def test_a_producer_follows_its_address_to_another_cluster_and_protocol() 
             async with Producer(bootstrap_servers=second.bootstrap_servers) as stranger:
                 await stranger.send_and_wait("t", b"x")  # with the first id of this cluster
                 await stranger.send_and_wait("t", b"y")
-            await producer._cluster.refreshed()
+            await producer._parts.core.cluster.refreshed()
             await producer.send_and_wait("t", b"b", timeout=20)
             await producer.stop()
             assert [each.value for each in await second.records("t")] == [b"x", b"y", b"b"]

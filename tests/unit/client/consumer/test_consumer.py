@@ -251,7 +251,7 @@ async def test_successive_polls_return_different_partitions(cluster: FakeCluster
     for log in logs:
         fill(log, *numbers(0, 4))
     async with consumer(cluster, "t", max_poll_records=4) as each:
-        states = each._assigned.values()
+        states = each._assignment.states.values()
         await until(lambda: all(state.buffered_bytes > 0 for state in states))
         order = [next(iter(await each.getmany(timeout_ms=20_000))) for _ in range(3)]
         assert sorted(order) == [TopicPartition("t", n) for n in range(3)]
@@ -308,7 +308,9 @@ async def test_a_keyboard_interrupt_in_a_deserializer_is_raised_at_once(
         return data
 
     async with consumer(cluster, "t", value_deserializer=deserialize) as each:
-        await until(lambda: [s.has_records for s in each._assigned.values()] == [True, True])
+        await until(
+            lambda: [s.has_records for s in each._assignment.states.values()] == [True, True]
+        )
         with pytest.raises(KeyboardInterrupt):
             await each.getmany()
 
@@ -443,8 +445,8 @@ async def test_calls_end_after_their_timeout(cluster: FakeCluster) -> None:
         with pytest.raises(InvalidTopicError):
             await each.partitions_for_topic("!", timeout=20)
         log.leader_id = -1
-        each._cluster.request_refresh()
-        await until(lambda: each._cluster.metadata.leader_of("t", 0) < 0)
+        each._parts.core.cluster.request_refresh()
+        await until(lambda: each._parts.core.cluster.metadata.leader_of("t", 0) < 0)
         with pytest.raises(LeaderNotAvailableError):
             await each.end_offsets([T0], timeout=0.01)
         with pytest.raises(RequestTimeoutError, match=r"position of .* was not found within"):
@@ -469,10 +471,10 @@ async def test_a_full_buffer_stops_fetching(cluster: FakeCluster) -> None:
     [log] = cluster.add_topic("t")
     fill(log, *[b"x" * 500 for _ in range(100)])
     async with consumer(cluster, "t", max_partition_fetch_bytes=2_000) as each:
-        await until(lambda: any(state.has_records for state in each._assigned.values()))
+        await until(lambda: any(state.has_records for state in each._assignment.states.values()))
         for _ in range(50):
             await asyncio.sleep(0)
-        (state,) = each._assigned.values()
+        (state,) = each._assignment.states.values()
         assert state.buffered_bytes < 4_000
         assert len(await take(each, 100)) == 100
 
@@ -483,13 +485,13 @@ async def test_full_buffers_that_nobody_reads_do_not_stop_other_partitions(
     logs = cluster.add_topic("t", 2)
     fill(logs[0], *[b"x" * 500 for _ in range(10)])
     async with consumer(cluster, "t", fetch_max_bytes=2_000) as each:
-        await until(lambda: each._assigned[T0].buffered_bytes >= 2_000)
+        await until(lambda: each._assignment.states[T0].buffered_bytes >= 2_000)
         each.pause(T0)
         fill(logs[1], b"a")
         wake(cluster)
         assert values(await take(each, 1)) == [b"a"]
         each.resume(T0)
-        await until(lambda: each._assigned[T0].buffered_bytes >= 2_000)
+        await until(lambda: each._assignment.states[T0].buffered_bytes >= 2_000)
         fill(logs[1], b"b")
         wake(cluster)
         async with asyncio.timeout(20):

@@ -124,7 +124,7 @@ async def test_a_wider_pattern_does_not_replay_an_existing_topic(scene):
     async with scene.cluster.consumer() as consumer:
         consumer.subscribe(pattern="t")
         assert await drain(consumer) == ""
-        await create(scene, "old", int(consumer._clock.wall_ms()) + 600_000)
+        await create(scene, "old", int(consumer._core.clock.wall_ms()) + 600_000)
         consumer.subscribe(pattern="t|new")
         assert await drain(consumer) == ""
         await write(scene, "a")
@@ -144,14 +144,14 @@ def test_a_wider_pattern_gets_a_topic_that_is_created_before_its_first_refresh(g
                 await scene.world.sleep(0.01)
 
                 # The consumer hears nothing until the topic has its records.
-                fetch_metadata = consumer._cluster.fetch_metadata
+                fetch_metadata = consumer._parts.core.cluster.fetch_metadata
                 is_written = asyncio.Event()
 
                 async def fetch_later(*arguments, **options):
                     await is_written.wait()
                     return await fetch_metadata(*arguments, **options)
 
-                consumer._cluster.fetch_metadata = fetch_later
+                consumer._parts.core.cluster.fetch_metadata = fetch_later
                 consumer.subscribe(pattern="t|old|new")
                 await create(scene, "abc")
                 is_written.set()

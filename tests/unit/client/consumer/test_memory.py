@@ -30,7 +30,9 @@ async def blocked_run(scene, fetch_max_bytes=MIB, **options):
     async with member(scene, "v", fetch_max_bytes=fetch_max_bytes) as consumer:
         task = asyncio.create_task(consumer.run(handle, **options))
         await scene.world.sleep(2)
-        fetched_bytes = sum(each.buffered_bytes for each in consumer._assigned.values())
+        fetched_bytes = sum(
+            each.buffered_bytes for each in consumer._parts.assignment.states.values()
+        )
         found = consumer.metrics().records_pending, fetched_bytes
         task.cancel()
         return found
@@ -76,7 +78,10 @@ async def test_partly_read_batches_are_dropped_and_decoded_again(scene) -> None:
         for offset in range(3):
             for partition in sorted(consumer.assignment()):
                 assert (await consumer.getone(partition)).offset == offset
-            sizes.append(sum(each.decoded_bytes for each in consumer._assigned.values()) // MIB)
+            sizes.append(
+                sum(each.decoded_bytes for each in consumer._parts.assignment.states.values())
+                // MIB
+            )
         assert sizes[0] == 31 and sizes[2] == 0
 
 

@@ -271,7 +271,7 @@ def test_an_assigned_consumer_can_be_copied() -> None:
     consumer.seek(T0, 7)
     consumer.pause(T0)
     for copied in (copy.deepcopy(consumer), pickle.loads(pickle.dumps(consumer))):
-        assert copied.paused() == {T0} and copied._assigned[T0].position == 7
+        assert copied.paused() == {T0} and copied._assignment.states[T0].position == 7
 
 
 @simulated(**QUICK)

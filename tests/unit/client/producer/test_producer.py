@@ -425,7 +425,7 @@ async def test_a_closing_connection_is_not_retried_without_pause(cluster: FakeCl
     async with producer(cluster, retry_backoff_ms=0, rng=Counting()) as each:
         await each.send_and_wait("t", b"0")
         for node_id in cluster.nodes:
-            if link := each._cluster.link_to(node_id):
+            if link := each._parts.core.cluster.link_to(node_id):
                 link.abort()  # as after a timeout; its owner learns of it in the next turn
         await each.send_and_wait("t", b"1")
     assert log.values == numbers(2)
