@@ -1,4 +1,4 @@
-"""End programs with work in progress in each ordinary way, on a healthy broker.
+"""End programs with work in progress in each ordinary way, on a healthy broker and both loops.
 
 Nothing may be committed that was not handled, and nothing reported as sent may be missing. If the
 program can clean up, its client must also deliver, commit, abort and leave its group within
@@ -23,7 +23,7 @@ from duolog_cluster.testing import BlockingCluster
 from tests.harness import ROOT
 from tests.harness.waits import wait
 
-from .ways import BLOCKING_WAYS, SIGNALS, WAYS
+from .ways import BLOCKING_WAYS, LOOPS, SIGNALS, WAYS
 from .works import COUNT, WORKS
 
 QUICK_SECONDS = 5
@@ -46,10 +46,10 @@ class Judge:
         self._usual_tracebacks = {}
         self.slow_count = 0
 
-    async def _play(self, name, work, way):
+    async def _play(self, name, work, way, loop):
         pipe, said = asyncio.subprocess.PIPE, defaultdict(set)
         variables = {"ENDING_SERVERS": self._to["bootstrap_servers"], "ENDING_NAME": name}
-        command = [sys.executable, "-m", "tests.faults.endings.ways", work, way]
+        command = [sys.executable, "-m", "tests.faults.endings.ways", work, way, loop]
         child = await asyncio.create_subprocess_exec(
             *command, stdout=pipe, stderr=pipe, env=os.environ | variables, cwd=ROOT
         )
@@ -113,16 +113,16 @@ class Judge:
             if cleans_up and group.members:
                 yield "the consumer has not left its group"
 
-    async def _noise(self, work, way, errors):
+    async def _noise(self, work, way, loop, errors):
         control = "blocking_no_client" if work.startswith("blocking") else "no_client"
         count = errors.count("Traceback")
-        if count and (control, way) not in self._usual_tracebacks:
-            usual = (await self._play("", control, way)).errors
-            self._usual_tracebacks[control, way] = usual.count("Traceback")
-        has_more = count > self._usual_tracebacks.get((control, way), 0)
+        if count and (control, way, loop) not in self._usual_tracebacks:
+            usual = (await self._play("", control, way, loop)).errors
+            self._usual_tracebacks[control, way, loop] = usual.count("Traceback")
+        has_more = count > self._usual_tracebacks.get((control, way, loop), 0)
         return has_more or any(each in errors for each in NOISES)
 
-    async def problems(self, work, way, *, may_repeat=True):
+    async def problems(self, work, way, loop, *, may_repeat=True):
         """Run one case, and return what has gone wrong."""
         name = f"{work}-{way}-{self._rng.getrandbits(32)}"
         await self._admin.create_topics([name, f"{name}.out"])
@@ -132,7 +132,7 @@ class Judge:
         if work == "share":
             await self._admin.alter_group_configs({name: {"share.auto.offset.reset": "earliest"}})
 
-        said, errors, seconds = await self._play(name, work, way)
+        said, errors, seconds = await self._play(name, work, way, loop)
         is_slow = seconds > QUICK_SECONDS
         self.slow_count += is_slow
         is_cut_off = way == "sigterm" or (way == "daemon_thread" and "blocking" not in work)
@@ -140,14 +140,14 @@ class Judge:
         harms = [x async for x in self._harms(name, work, said, not (is_cut_off or has_hung))]
         await self._admin.delete_topics([name, f"{name}.out"])
 
-        is_noisy = await self._noise(work, way, errors)
+        is_noisy = await self._noise(work, way, loop, errors)
         if harms or not (is_slow or is_noisy or "ready" not in said):
             return harms
         problem = f"the end took {seconds:.0f} s, with this output:\n{errors[-2_000:]}"
         if not may_repeat:
             return [problem]
-        print(f"{work} {way} is repeated, because {problem}", flush=True)
-        return await self.problems(work, way, may_repeat=False)
+        print(f"{work} {way} {loop} is repeated, because {problem}", flush=True)
+        return await self.problems(work, way, loop, may_repeat=False)
 
 
 async def check(servers, cases, jobs, rng):
@@ -172,6 +172,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--works", nargs="+", choices=WORKS, default=WORKS)
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=WAYS)
+    parser.add_argument("--loops", nargs="+", choices=LOOPS, default=LOOPS)
     parser.add_argument("--times", type=int, default=1, help="runs of each case")
     parser.add_argument("--sample", type=int, help="run only this many cases")
     parser.add_argument("--seed", type=int, default=0, help="of the sample and the signals' times")
@@ -180,8 +181,10 @@ def main():
 
     rng, cases = random.Random(options.seed), []
     for work in options.works:
-        ways = BLOCKING_WAYS if work.startswith("blocking") else WAYS
-        cases += [(work, way) for way in ways if way in options.ways] * options.times
+        is_blocking = work.startswith("blocking")  # those clients have their own loop
+        ways = [way for way in (BLOCKING_WAYS if is_blocking else WAYS) if way in options.ways]
+        loops = LOOPS[:1] if is_blocking else options.loops
+        cases += [(work, way, loop) for way in ways for loop in loops] * options.times
     if options.sample is not None:
         cases = rng.sample(cases, options.sample)
     with BlockingCluster(isolated=True) as cluster:

@@ -1,6 +1,7 @@
-"""Runs one of the `works`, and ends it in one way. The arguments are their two names."""
+"""Runs one of the `works`, and ends it in one way. The arguments are their names and a loop's."""
 
 import asyncio
+import importlib
 import multiprocessing
 import signal
 import sys
@@ -20,6 +21,7 @@ SIGNALS = {
 }
 BLOCKING_WAYS = (*SIGNALS, "daemon_thread", "child")
 WAYS = (*BLOCKING_WAYS, "main_returns", "exception", "task_exits", "sibling", "timeout")
+LOOPS = ("asyncio", "uvloop")
 _tasks = []
 
 
@@ -61,7 +63,8 @@ async def end_async(work, way):
         await work()
 
 
-def program(name, way):
+def program(name, way, loop):
+    run = importlib.import_module(loop).run
     work, is_async = getattr(works, name), not name.startswith("blocking")
     expected = [
         KeyboardInterrupt,
@@ -79,11 +82,11 @@ def program(name, way):
 
     with suppress(*expected):
         if way == "daemon_thread" or (way == "child" and not is_async):
-            target = (lambda: asyncio.run(work())) if is_async else work
+            target = (lambda: run(work())) if is_async else work
             threading.Thread(target=target, daemon=True).start()
             works.ready.wait()
         elif is_async:
-            asyncio.run(end_async(work, way))
+            run(end_async(work, way))
         else:
             work()
 

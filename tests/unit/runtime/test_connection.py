@@ -10,9 +10,12 @@ import ssl
 import weakref
 from collections.abc import Iterator
 from functools import partial
+from itertools import chain, repeat
 from typing import Any, cast
+from unittest import mock
 
 import pytest
+import uvloop
 
 from duolog_protocol.apis import encode_error, read_message
 from duolog_protocol.connection import ServerState
@@ -403,3 +406,24 @@ async def test_a_call_leaves_no_reference_cycle(path: str) -> None:
     await until(lambda: alive() is None)
     client.close()
     await server.stop()
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("method", ["get_buffer", "buffer_updated"])
+def test_an_exit_during_a_read_ends_the_event_loop(run, method) -> None:
+    async def main():
+        server = EchoServer()
+        client = await open_client(await server.start(), [])
+        endpoint = client.endpoint
+        client.endpoint = mock.Mock(wraps=endpoint, outstanding_count=0)
+        getattr(client.endpoint, method).side_effect = chain([SystemExit(3)], repeat(mock.DEFAULT))
+        try:
+            with contextlib.suppress(ConnectionLostError):
+                await client.call(zk.GET_DATA, zk.GetDataRequest("/a", False), zk_error)
+            await asyncio.sleep(0)
+        finally:
+            client.abort()
+            await server.stop()
+
+    with pytest.raises(SystemExit, match="3"):
+        run(main())
