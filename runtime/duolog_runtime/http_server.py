@@ -22,6 +22,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import parse_qsl, urlsplit
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.tuples import NamedTuple
 
 from .config import is_loopback
@@ -171,7 +172,7 @@ def _is_for_this_machine(host: str) -> bool:
 
     Browsers always send the header.
     """
-    name = host.partition("]")[0][1:] if host.startswith("[") else host.partition(":")[0]
+    name = split_address(host).host
     if name.lower() in ("", "localhost"):
         return True
     try:

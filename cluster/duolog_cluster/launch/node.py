@@ -21,6 +21,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.errors import Error
 from duolog_runtime.config import is_loopback, load_config, require
 from duolog_runtime.files import RealFiles, replace_durably
@@ -165,7 +166,7 @@ class Node:
         """Open a port in place of Kafka's controller listener, if other nodes can reach that."""
         own = voters_of(given).get(self.broker.broker_id, "localhost:0")
         has_own_port = any(name in environ for name in ("ZKSERVER_HOST", "ZKSERVER_PORT"))
-        if has_own_port or not self.broker.insecure or is_loopback(own.rpartition(":")[0]):
+        if has_own_port or not self.broker.insecure or is_loopback(split_address(own).host):
             return {}
         if not (address := address_for_brokers(given, environ, self.broker.broker_id)):
             return {}
@@ -249,10 +250,9 @@ class Node:
 
         running = tasks.create_task(run_zkserver(), name="zkserver")
         host = local_host(config.host)
-        host = f"[{host}]" if ":" in host else host
         server = await started
         reports = tasks.create_task(_report_membership(server, config, core, log), name="voter")
-        await serve_broker(replace(self.broker, zookeeper=f"{host}:{server.port}"))
+        await serve_broker(replace(self.broker, zookeeper=join_address(host, server.port)))
         reports.cancel()
         stop.set()
         await running

@@ -16,13 +16,14 @@ from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
 from duolog.core.zk_session import parse_hosts
+from duolog_protocol.addresses import join_address
 from duolog_protocol.errors import Error
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
 from duolog_runtime.name_lookup import require_well_formed
 from zkserver.storage.file_header import GROWTH_GUIDE
 from zkserver.zab.members import Member, parse_config
 
-from .zk_words import Reach, ServerState, address_of, ask, fields_of
+from .zk_words import Reach, ServerState, ask, fields_of
 
 CONFIG_PATH: Final = "/zookeeper/config"
 Address = tuple[str, int]
@@ -131,7 +132,7 @@ async def read_members(
             return _parsed(text.strip().encode())
     with contextlib.suppress(Error):
         client = {"client_name": COMMAND_CLIENT_NAME} | client
-        async with ZkClient(address_of(host, port), **client) as zk:
+        async with ZkClient(join_address(host, port), **client) as zk:
             return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
     return None
 

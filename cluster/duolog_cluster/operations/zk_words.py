@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from duolog_protocol.addresses import join_address
 from duolog_runtime.name_lookup import open_streams
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ async def state_of(
     host: str, port: int, timeout: float = WORD_SECONDS, tls: SSLContext | None = None
 ) -> ServerState:
     """Query the state of a server. An unreachable server is a result, not an error."""
-    address = address_of(host, port)
+    address = join_address(host, port)
     try:
         if port == 0:
             return ServerState(host, Reach.UNREACHABLE, problem="its client port is unknown")
@@ -176,11 +177,6 @@ def _warnings(general: dict[str, str], monitored: dict[str, str]) -> Iterator[st
         yield "has set aside records that a leader replaced: see `zkserver set-aside list DIR`"
     if (time_ms := number("p99_fsynctime")) > 1000:
         yield f"has a 99th-percentile fsync latency of {time_ms:.0f} ms: use a faster disk"
-
-
-def address_of(host: str, port: int) -> str:
-    """Format HOST:PORT, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def fields_of(text: str, separator: str) -> dict[str, str]:

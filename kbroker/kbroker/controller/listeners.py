@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.tuples import NamedTuple
 
 PLAINTEXT: Final = "PLAINTEXT"
 ALL_INTERFACES: Final = ("0.0.0.0", "::")
-_LISTENER: Final = re.compile(r"([\w-]+)://\[?([\w.:%-]*)\]?:(\d{1,5})", re.ASCII)
+_LISTENER: Final = re.compile(r"([\w-]+)://(\[?[\w.:%-]*\]?:\d{1,5})", re.ASCII)
 
 
 class NamedListener(NamedTuple):
@@ -24,16 +25,18 @@ class NamedListener(NamedTuple):
     port: int
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.name}://{host}:{self.port}"
+        return f"{self.name}://{join_address(self.host, self.port)}"
 
 
 def parse_listener(text: str) -> NamedListener | None:
     """Return the listener, None if the text is invalid. An empty host means all interfaces."""
     match = _LISTENER.fullmatch(text.strip())
-    if match is None or int(match[3]) > 65_535:
+    if match is None:
         return None
-    return NamedListener(match[1].upper(), match[2] or ALL_INTERFACES[0], int(match[3]))
+    host, port = split_address(match[2])
+    if not port or int(port) > 65_535:
+        return None
+    return NamedListener(match[1].upper(), host or ALL_INTERFACES[0], int(port))
 
 
 def parse_listeners(setting: str, text: str) -> dict[str, NamedListener]:

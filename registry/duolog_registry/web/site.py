@@ -17,6 +17,7 @@ from aiohttp.typedefs import Middleware
 
 from duolog import AuthenticationFailedError, AuthorizationError, GroupIdNotFoundError
 from duolog_protocol import errors
+from duolog_protocol.addresses import join_address, split_address
 from duolog_runtime.listening import listen_on_host, listen_on_ipv6_loopback, port_of
 from duolog_runtime.system.python_child import ChildStartError
 
@@ -88,8 +89,8 @@ async def listening(
                     loop, runner.server, listener.host, server, ssl=listener.tls, backlog=128
                 ):
                     stack.callback(further.close)
-            host = f"[{listener.host}]" if ":" in listener.host else listener.host
-            yield f"{'https' if listener.tls else 'http'}://{host}:{port_of(server)}"
+            address = join_address(listener.host, port_of(server))
+            yield f"{'https' if listener.tls else 'http'}://{address}"
     finally:
         await runner.cleanup()
 
@@ -102,7 +103,7 @@ def error_response(code: int, message: str) -> web.Response:
 def _check_sender(request: web.Request, names: set[str]) -> None:
     """Refuse DNS rebinding, which needs a name, and requests that other sites have caused."""
     host = request.host.lower()
-    name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
+    name = split_address(host).host
     if name not in names and "*" not in names:
         try:
             ipaddress.ip_address(name)

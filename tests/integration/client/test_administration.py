@@ -152,7 +152,7 @@ async def test_a_new_user_has_only_the_permissions_of_its_acls(kafka, admin, top
 async def test_requests_continue_while_a_connection_logs_in_again(kafka, topic):
     async with Producer(**kafka, linger_ms=0) as producer, reader(kafka, topic) as consumer:
         await producer.send_and_wait(topic, b"0", partition=0)
-        connections = producer._cluster.connections
+        connections = producer._parts.core.cluster.connections
         links = [each.link for each in connections._endpoints.values() if each.link]
         for number in range(1, 200):  # the broker's sessions last 10 seconds
             await producer.send(topic, b"%d" % number, partition=0)

@@ -156,7 +156,7 @@ async def test_throttled_clients_complete_their_work():
             assert await admin.list_topics() == ["a", "b"]
         async with Producer(**cluster.client_settings()) as producer:
             await producer.send_and_wait("b", bytes(150_000))
-            assert producer._cluster.link_to(cluster.brokers[0].broker_id) is None
+            assert producer._parts.core.cluster.link_to(cluster.brokers[0].broker_id) is None
             assert (await producer.send_and_wait("b", b"x")).offset == 1
 
 

@@ -215,7 +215,7 @@ class TransactionWorld(RequestWorld):
         """Return the inputs that may have no commit, unless their owner is beyond them."""
         ends = {partition: offset + 1 for partition, offset in self._inputs}
         for consumer in self._consumers.values():
-            for (_, partition), state in consumer._assigned.items():
+            for (_, partition), state in consumer._parts.assignment.states.items():
                 if state.progress.uncommitted_start is None and state.position == ends.get(
                     partition, -1
                 ):

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.apis import ApiVersionsRequest
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import MAX_FRAME_BYTES_UNKNOWN_PEER
@@ -445,4 +446,4 @@ def _reply_word(link: ServerLink, text: str | None) -> None:
 
 
 def _address(link: ServerLink) -> str:
-    return link.peer.rpartition(":")[0]
+    return split_address(link.peer).host

@@ -22,6 +22,7 @@ from functools import partial
 from random import Random
 from typing import Final, Protocol
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import ConfigError, RemoteProtocolError
 from duolog_protocol.preamble import Caller
@@ -581,7 +582,7 @@ def _send_notification(link: PeerLink, notification: Notification) -> None:
 
 def _host(link: IncomingLink) -> str:
     """Return the host of the other server, without the port."""
-    return link.peer.rpartition(":")[0]
+    return split_address(link.peer).host
 
 
 def _stop_waiting(sender: _ElectionSender) -> None:

@@ -16,6 +16,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import MAX_HOST_BYTES, PORT_LAST, SERVER_ID_LAST
 
@@ -53,17 +54,20 @@ class Member(NamedTuple):
 
     def shown_addresses(self) -> tuple[str, str, str]:
         """Return `HOST:PORT` for peers, elections and clients. The last is empty if unknown."""
-        host = _bracketed(self.host)
         election_port = self.election_port or _derived_port(self.peer_port, self.client_port)
-        client_host = _bracketed(self.client_host or self.host)
-        client = f"{client_host}:{self.client_port}" if self.client_port else ""
-        return f"{host}:{self.peer_port}", f"{host}:{election_port}", client
+        client_host = self.client_host or self.host
+        client = join_address(client_host, self.client_port) if self.client_port else ""
+        return (
+            join_address(self.host, self.peer_port),
+            join_address(self.host, election_port),
+            client,
+        )
 
     def __str__(self) -> str:
         """Return the line for `/zookeeper/config`."""
         peer, election, client = self.shown_addresses()
         role = "participant" if self.is_voter else "observer"
-        text = f"server.{self.server_id}={peer}:{election.rpartition(':')[2]}:{role}"
+        text = f"server.{self.server_id}={peer}:{split_address(election).port}:{role}"
         return f"{text};{client}" if client else text
 
 
@@ -138,7 +142,7 @@ def require_possible(members: Iterable[Member]) -> None:
         address = (member.host if is_private else "", host, port)
         if port and owners.setdefault(address, member.server_id) != member.server_id:
             text = f"servers {owners[address]} and {member.server_id} have the same client address"
-            raise ValueError(f"{text}: {_bracketed(host)}:{port}")
+            raise ValueError(f"{text}: {join_address(host, port)}")
 
 
 def config_data(members: Iterable[Member], version: int) -> bytes:
@@ -161,7 +165,3 @@ def _derived_port(peer_port: int, client_port: int) -> int:
     step = 1_000 if peer_port + 1_001 <= PORT_LAST else -1_000
     port = peer_port + step
     return port if port != client_port else port + 1
-
-
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from duolog import Admin, TopicPartition, ZkClient
 from duolog.core.zk_session import parse_hosts
 from duolog.values import PartitionDescription
+from duolog_protocol.addresses import join_address
 from duolog_protocol.errors import Error
 from duolog_protocol.problem_kinds import Kind
 from duolog_protocol.remedies import Report, duolog
@@ -33,7 +34,6 @@ from ...operations.health.zkservers import ZkHealth, are_foreign, check_zkserver
 from ...operations.members import checked_broker_id, unregister_broker
 from ...operations.phrases import unknown_lines
 from ...operations.resets import by_topic
-from ...operations.zk_words import address_of
 from ..common import (
     add_bootstrap,
     add_zookeeper,
@@ -212,7 +212,7 @@ def _brokers(state: ClusterState) -> list[dict[str, Any]]:
     leaders = Counter(each.leader_id for each in partitions)
     replicas = Counter(broker for each in partitions for broker in each.replicas)
     in_sync = Counter(broker for each in partitions for broker in each.isr)
-    addresses = {each.node_id: address_of(each.host, each.port) for each in state.cluster.brokers}
+    addresses = {each.node_id: join_address(each.host, each.port) for each in state.cluster.brokers}
     racks = {each.node_id: each.rack for each in state.cluster.brokers}
     states = {
         state.cluster.controller_id: "controller",

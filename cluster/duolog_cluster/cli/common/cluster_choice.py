@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.addresses import parse_address
 from duolog_runtime.problems import UsageError
 
 from ..output import without_password
@@ -241,7 +242,7 @@ def _background_cluster() -> Iterator[ClusterSource]:
     running = [cluster for cluster in own if cluster.is_running]
 
     # After a crash, the default port may belong to another project's cluster.
-    default_port = int(DEFAULT_BOOTSTRAP.rpartition(":")[2])
+    _, default_port = parse_address(DEFAULT_BOOTSTRAP)
     for cluster in [] if running else own:
         record = cluster.record
         if record.ports and default_port not in record.ports and not record.is_dismissed:

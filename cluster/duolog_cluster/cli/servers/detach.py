@@ -19,6 +19,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.errors import Error
 from duolog_runtime.problems import UsageError
 from duolog_runtime.system.background import fork_into_background, open_standard_streams
@@ -260,7 +261,7 @@ def _require_same_cluster(
         reason = f"has not run the {' and '.join(commands)} of this folder"
     else:
         return
-    port = announcement.summary["bootstrap_servers"].rpartition(":")[2]
+    port = split_address(announcement.summary["bootstrap_servers"].split(",")[-1]).port
     rule = (
         f"{running} is already running, and {reason}: stop it with `duolog down --port {port}`, "
         "or use other ports (--port 0 picks free ones) and another directory"

@@ -17,6 +17,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from duolog_protocol.addresses import parse_address
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import ManualPage
 from duolog_runtime.files import RealFiles
@@ -150,9 +151,8 @@ def _responds(address: str, seconds: float) -> bool:
     The kernel accepts connections for a frozen server, but only its event loop closes them. Unlike
     a request, this needs no certificate or login, whatever the listener's settings are.
     """
-    host, _, port = address.rpartition(":")
     try:
-        with socket.create_connection((host.strip("[]"), int(port)), seconds) as link:
+        with socket.create_connection(parse_address(address), seconds) as link:
             link.shutdown(socket.SHUT_WR)
             link.recv(1)
     except OSError as error:

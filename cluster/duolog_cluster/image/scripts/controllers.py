@@ -6,6 +6,7 @@ import asyncio
 import os
 from typing import Final
 
+from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.errors import Error
 from duolog_runtime.config import require
 from kbroker.settings.kafka_listeners import KafkaListeners, protocol_of
@@ -23,7 +24,7 @@ def broker_or_report(addresses: str) -> str:
 
     For another controller, print its state and return an empty text.
     """
-    host, _, port = addresses.partition(",")[0].rpartition("://")[2].rpartition(":")
+    host, port = split_address(addresses.partition(",")[0].rpartition("://")[2])
     require(port.isdecimal() and int(port) < 65_536, _FLAG, addresses, "must be HOST:PORT")
     given = kafka_settings(os.environ, {})
     listeners = KafkaListeners(given)
@@ -32,15 +33,15 @@ def broker_or_report(addresses: str) -> str:
 
     if is_own and roles_of(given) != {"controller"} and of_brokers:
         plain = [x for x in of_brokers if protocol_of(x.name, listeners.protocols) == "PLAINTEXT"]
-        bound, _, port = (plain or of_brokers)[0].address.rpartition(":")
-        return f"{host if bound in ('', '0.0.0.0', '[::]') else bound}:{port}"
+        bound, port = split_address((plain or of_brokers)[0].address)
+        return join_address(host if bound in ("", "0.0.0.0", "::") else bound, port)
 
     # One of several voters answers on its client port. Without its settings, try both ports.
     ports = [int(port), min(int(port) + CLIENT_PORT_DISTANCE, 65_535)]
     node_id = given.get("node.id") or given.get("broker.id", "")
     if is_own and node_id in map(str, voters_of(given)):
         ports = [int(address_for_brokers(given, os.environ, int(node_id)).get("port", port))]
-    run_async(_report(host.strip("[]"), ports))
+    run_async(_report(host, ports))
     return ""
 
 

@@ -16,6 +16,7 @@ from duolog import Stat, ZkClient
 from duolog.acls import CREATOR_ALL_ACL
 from duolog.zk.greeter import SASL_IF_OFFERED
 from duolog_protocol import errors
+from duolog_protocol.addresses import split_address
 from duolog_protocol.zk.stored_keys import without_keys
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
 from duolog_runtime.config import is_loopback, require
@@ -162,7 +163,7 @@ async def registered_brokers(hosts: str, connection: ConnectionOptions) -> str:
             "give a login with --command-config"
         )
     # A listener on localhost is meant for the host, and not for other containers.
-    reachable = [each for each in addresses if not is_loopback(each.rpartition(":")[0])]
+    reachable = [each for each in addresses if not is_loopback(split_address(each).host)]
     return ",".join(reachable or addresses)
 
 

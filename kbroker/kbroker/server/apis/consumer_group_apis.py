@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.broker import consumer_group_messages as messages
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, UnsupportedVersionError
@@ -44,7 +45,7 @@ class ConsumerGroupApis:
         if isinstance(coordinator, KafkaErrorCode):
             context.answer(messages.ConsumerGroupHeartbeatResponse(int(coordinator), None))
         else:
-            client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
+            client = ClientIdentity(context.client_id, "/" + split_address(context.peer).host)
             coordinator.consumer_heartbeat(request, client, context.answer, context.commit_wait_ms)
             if request.member_epoch == messages.JOIN_EPOCH:
                 note_member(context, coordinator, request.group_id, request.member_id)

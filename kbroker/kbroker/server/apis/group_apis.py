@@ -16,6 +16,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.apis import R
 from duolog_protocol.broker.group_messages import (
     DELETE_GROUPS,
@@ -197,7 +198,7 @@ class GroupApis:
         if isinstance(coordinator, KafkaErrorCode):
             context.answer(join_error(coordinator, request.member_id))
             return
-        client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
+        client = ClientIdentity(context.client_id, "/" + split_address(context.peer).host)
         coordinator.join(request, client, _reply_while_connected(context))
 
     def on_sync_group(

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, TypeVar
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.broker_messages import (
     LATEST_TIMESTAMP,
@@ -135,7 +136,7 @@ class ShareGroupApis:
         request: share.ShareGroupHeartbeatRequest,
     ) -> None:
         """Add, keep or remove a member. The first member creates the group."""
-        client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
+        client = ClientIdentity(context.client_id, "/" + split_address(context.peer).host)
         require_share_groups(self._image)
         check_heartbeat(request, client)
         group = self._group(request.group_id, creates=request.member_epoch == share.FIRST_EPOCH)

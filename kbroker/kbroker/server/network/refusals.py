@@ -10,6 +10,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.addresses import split_address
 from duolog_protocol.apis import R
 from duolog_protocol.broker.activity_messages import ClientRequests
 from duolog_protocol.error_codes import KafkaErrorCode as Code
@@ -69,7 +70,7 @@ class RecentRequests:
     ) -> None:
         """Record one request."""
         now_ms, peer = int(self._now_s() * 1000), context.peer
-        client = context.client_id[:_MAX_CHARS], peer.rpartition(":")[0]
+        client = context.client_id[:_MAX_CHARS], split_address(peer).host
         own = self._clients[client] = self._clients.pop(client, {})
         subject = api, int(code), topic[:_MAX_CHARS], group_id[:_MAX_CHARS]
         old = own.pop(subject, None)
