@@ -162,3 +162,16 @@ async def test_a_consumer_forgets_the_topics_that_it_no_longer_reads(scene: Scen
         assert known.topics.keys() == {tp.topic for tp in commits._committers} == {"read"}
         await read("idle")
         assert await consumer.committed(TopicPartition("idle", 0)) == 2
+
+
+@simulated()
+async def test_stop_ends_a_transaction_whose_abort_was_interrupted(scene: Scene) -> None:
+    async with scene.cluster.producer(transactional_id="p") as producer:
+        await producer.begin_transaction()
+        await producer.send_and_wait("t", b"a")
+        interrupted = mock.patch.object(producer._parts.sender, "fail_all", side_effect=LookupError)
+        with interrupted, pytest.raises(LookupError):
+            await producer.abort_transaction()
+    await scene.world.sleep(1)
+    await scene.write("b")
+    assert await scene.read() == "b"
