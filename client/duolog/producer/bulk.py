@@ -50,7 +50,7 @@ class BulkProducer(Producer):
         If a batch fails later, `on_failed` gets the labels of some of its records, always with the
         first. `flush` doesn't raise for them.
         """
-        self._sender.on_batch_failed = partial(_report_batch, on_failed)
+        self._parts.sender.on_batch_failed = partial(_report_batch, on_failed)
         at = 0
         while True:
             if self._partitioner is None:
