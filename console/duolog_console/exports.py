@@ -23,7 +23,7 @@ from aiohttp import web
 from duolog import Error
 from duolog_cluster.operations.record_lines import lines_of
 from duolog_cluster.operations.records.scan import Query, Scan
-from duolog_cluster.operations.records.selection import Matches, View
+from duolog_cluster.operations.records.selection import HeaderText, Matches, View, header_texts
 from duolog_cluster.operations.records.tables import once_each
 from duolog_cluster.operations.records.windows import Unread
 from duolog_protocol.broker.offset_gaps import count_between
@@ -188,8 +188,9 @@ def _time_cell(timestamp_ms: int) -> str:
     return f"'{moment.isoformat('T', 'milliseconds')}Z"
 
 
-def _headers_text(headers: Sequence[tuple[str, str, str | None]]) -> str:
-    return "\n".join([f"{name}={'null' if text is None else text}" for name, _, text in headers])
+def _headers_text(headers: Sequence[HeaderText]) -> str | None:
+    lines = [f"{name}={'null' if text is None else text}" for name, _, text in headers]
+    return "\n".join(lines) or None
 
 
 def _columns(matches: Matches, kind: str) -> list[Iterable[str]]:
@@ -208,7 +209,7 @@ def _columns(matches: Matches, kind: str) -> list[Iterable[str]]:
         once_each(_time_cell, table.timestamps),
         _cells(matches.texts("key").texts),
         _cells(matches.texts("value").texts),
-        _cells([_headers_text(each) if each else None for each in matches.header_texts()]),
+        table.from_headers(lambda headers: _cells(map(_headers_text, header_texts(headers)))),
         table.transactions,
         *zip(*own_rows, strict=True),
     ]

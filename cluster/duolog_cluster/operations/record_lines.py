@@ -19,7 +19,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, Final
 
-from duolog_protocol.batches.record_decoding import Record
+from duolog_protocol.batches.record_decoding import Headers, Record
 
 from .records.tables import RecordTable, header_columns, once_each
 
@@ -29,6 +29,8 @@ _CONTROL_AS_INVALID: Final = bytes(
 )
 """Turns the unusual control characters into a byte that UTF-8 does not have."""
 _quoted: Final = json.encoder.encode_basestring
+_quoted_ascii: Final = json.encoder.encode_basestring_ascii
+"""Takes a fraction of the time for long texts."""
 
 
 def as_text(data: bytes) -> str | None:
@@ -67,7 +69,7 @@ def lines_of(table: RecordTable, **information: Sequence[str | None]) -> bytes:
         repeat(","),
         *_fields("value", table.values),
         repeat(',"headers":['),
-        _headers(table),
+        table.from_headers(_headers) if any(table.stored_headers) else repeat(""),
         repeat("]"),
     ]
     for name, texts in information.items():
@@ -92,13 +94,11 @@ def is_entry(line: bytes) -> bool:
     )
 
 
-def _headers(table: RecordTable) -> Iterable[str]:
-    names, values = header_columns(table.headers)
-    if not names:
-        return repeat("")
+def _headers(headers: list[Headers]) -> Iterable[str]:
+    names, values = header_columns(headers)
     starts = once_each(lambda name: f'{{"name":{_quoted(name)},', names)
     objects = map("".join, zip(starts, *_fields("value", values), repeat("}")))
-    return map(",".join, map(islice, repeat(objects), map(len, table.headers)))
+    return map(",".join, map(islice, repeat(objects), map(len, headers)))
 
 
 def _fields(name: str, column: Sequence[bytes | None]) -> list[Iterable[str]]:
@@ -106,9 +106,10 @@ def _fields(name: str, column: Sequence[bytes | None]) -> list[Iterable[str]]:
     texts: Any = as_texts(column)
     if texts is None:
         return [map(_field, repeat(name), column)]
+    quoted = _quoted_ascii if all(map(str.isascii, filter(None, texts))) else _quoted
     if all(texts):
-        return [repeat(f'"{name}":'), map(_quoted, texts)]
-    return [repeat(f'"{name}":'), ["null" if text is None else _quoted(text) for text in texts]]
+        return [repeat(f'"{name}":'), map(quoted, texts)]
+    return [repeat(f'"{name}":'), ["null" if text is None else quoted(text) for text in texts]]
 
 
 def _field(name: str, data: bytes | None) -> str:

@@ -28,10 +28,14 @@ _MAX_PAUSE: Final = 64
 Headers = tuple[tuple[str, bytes | None], ...]
 
 
-def read_columns(data: bytes, position: int, size: int, header: Any, read_run: Any) -> Any:
+def read_columns(
+    data: bytes, position: int, size: int, header: Any, read_run: Any, skips_headers: bool = False
+) -> Any:
     """Return the fields of `Columns` for the records in [position, size).
 
-    `read_run` is the function of `record_runs`, or None. Raises IndexError and ValueError.
+    `read_run` is the function of `record_runs`, or None. With `skips_headers`, a record's headers
+    are only checked, and stay in the form that `read_headers` takes. Raises IndexError and
+    ValueError.
     """
     count: int = header.records_count
     base_timestamp: int = header.base_timestamp
@@ -42,7 +46,7 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
     last_delta = 0
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
-    headers_at: dict[int, Headers] = {}
+    headers_column: list[Any] = [b"" if skips_headers else ()] * count
     # Compaction leaves gaps in the offsets. `excess` is the difference between the offset delta and
     # the index of a record; it grows at each gap.
     excess = 0
@@ -131,8 +135,9 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
         if data[position] == 0:
             position += 1
         else:
-            headers, position = _headers(data, position, min(twice_end >> 1, size))
-            headers_at[index] = headers
+            headers, end = _headers(data, position, min(twice_end >> 1, size), skips_headers)
+            headers_column[index] = data[position:end] if skips_headers else headers
+            position = end
         if position + position != twice_end:
             raise ValueError(f"the length of record {index} does not match its fields")
         index += 1
@@ -141,7 +146,7 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
             run: Any = None
             if (
                 count - index >= MIN_RUN
-                and index - 1 not in headers_at
+                and not headers_column[index - 1]
                 and data[model:body] == data[position : position + body - model]
             ):
                 limit = min(run_limit, count - index)
@@ -167,9 +172,6 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
         raise ValueError(f"a record is above its last offset {header.last_offset}")
     if header.timestamp_type == LOG_APPEND_TIME:
         timestamps = [header.max_timestamp] * count
-    headers_column: list[Headers] = [()] * count
-    for at, headers in headers_at.items():
-        headers_column[at] = headers
     return _offsets(header.base_offset, count, holes), timestamps, keys, values, headers_column
 
 
@@ -201,7 +203,12 @@ def _zigzag(data: bytes, position: int, bits: int) -> tuple[int, int]:
     return (number << 1 if number >= 0 else (-number << 1) - 1), position
 
 
-def _headers(data: bytes, position: int, end: int) -> tuple[Headers, int]:
+def read_headers(data: bytes) -> Headers:
+    """Decode the headers of a record that `read_columns` has skipped."""
+    return _headers(data, 0, len(data), False)[0] if data else ()
+
+
+def _headers(data: bytes, position: int, end: int, only_checks: bool) -> tuple[Headers, int]:
     """Decode the headers of a record that ends at `end`.
 
     As in Kafka, invalid UTF-8 in a key is replaced: no broker checks the key when it is produced,
@@ -226,11 +233,12 @@ def _headers(data: bytes, position: int, end: int) -> tuple[Headers, int]:
         key_end = position + size
         if not position <= key_end <= end:
             raise ValueError(f"the key of a header, {size} bytes, does not fit")
-        name = data[position:key_end].decode("utf-8", "replace")
+        name = "" if only_checks else data[position:key_end].decode("utf-8", "replace")
         byte = data[key_end]
         if byte == 1:
             position = key_end + 1
-            found.append((name, None))
+            if not only_checks:
+                found.append((name, None))
             continue
         if byte < 0x80 and not byte & 1:
             size = byte >> 1
@@ -239,7 +247,8 @@ def _headers(data: bytes, position: int, end: int) -> tuple[Headers, int]:
             size, position = decode_varint(data, key_end)
         value_end = position + size
         if not position <= value_end <= end:
-            raise ValueError(f"the value of header {name!r}, {size} bytes, does not fit")
-        found.append((name, data[position:value_end]))
+            raise ValueError(f"the value of a header, {size} bytes, does not fit")
+        if not only_checks:
+            found.append((name, data[position:value_end]))
         position = value_end
     return tuple(found), position

@@ -85,6 +85,35 @@ def _encoded(number: i64) -> bytes:
     return bytes(found)
 
 
+def _looked_up(number: i64, table: list[bytes]) -> bytes:
+    return table[number] if 0 <= number < len(table) else _encoded(number)
+
+
+def renumbered(data: bytes, first_delta: i64, later_ms: i64, table: list[bytes]) -> bytes:
+    """Return records that a `Walk` has accepted, for their place in a larger batch.
+
+    They get consecutive offset deltas, and `later_ms` is added to their timestamp deltas. `table`
+    has the encodings of the first numbers, as `varints.VARINT` does.
+    """
+    pieces: list[bytes] = []
+    size: i64 = len(data)
+    position: i64 = 0
+    offset_delta = first_delta
+    while position < size:
+        length, body = _varint(data, position)
+        time_delta, after_time = _varlong(data, body + 1)
+        _, key_start = _varint(data, after_time)
+        position = body + length
+        if position <= key_start:
+            raise ValueError(f"a record of {length} bytes is too short")
+
+        stamp, offset = _looked_up(time_delta + later_ms, table), _looked_up(offset_delta, table)
+        new_length = _looked_up(1 + len(stamp) + len(offset) + position - key_start, table)
+        pieces.extend([new_length, b"\0", stamp, offset, data[key_start:position]])
+        offset_delta += 1
+    return b"".join(pieces)
+
+
 class Walk:
     """Checks the records of one batch, and finds the range of their timestamps.
 

@@ -25,7 +25,7 @@ def test_random_records_return_unchanged():
     lines, entries = [], []
     for n in range(1000):
         headers = [(rng.choice(["", "a", "\x85"]), data()) for _ in range(n % 3)]
-        record = Record("t", n, 0, n, 0, data(), data(), headers)
+        record = Record("t", n, 0, n, 0, data(), data(), tuple(headers))
         (line,) = (
             lines_of(RecordTable.of([record]), value_decoded=["ignored"]).decode().splitlines()
         )

@@ -6,10 +6,14 @@ import random
 import msgpack
 import pytest
 
+from duolog import TopicPartition
 from duolog_cluster.operations.records.selection import Selection, View
 from duolog_cluster.operations.records.tables import RecordTable
 from duolog_cluster.operations.records.text_search import Search
+from duolog_cluster.operations.records.windows import Batch
+from duolog_protocol.batches.batch_headers import read_header
 from duolog_protocol.batches.record_decoding import Record
+from duolog_protocol.batches.records import BatchBuilder
 
 pytestmark = pytest.mark.one_loop
 TEXTS = [
@@ -37,14 +41,26 @@ def parts():
     yield from (None, b"", b'["\\u0053trasse"]', b"\0\0\1\2", (-1234).to_bytes(8, signed=True))
 
 
+def as_stored(records):
+    """Return the table that a scan would read, in which the headers are still encoded."""
+    builder = BatchBuilder()
+    for record in records:
+        builder.append(0, record.key, record.value, record.headers)
+    data, start = builder.build(base_offset=records[0].offset), records[0].offset
+    table = Batch(TopicPartition("t", 0), data, 0, read_header(data), start, 9999, "").table()
+    assert table.records() == records
+    return table
+
+
+@pytest.mark.parametrize("table_of", [RecordTable.of, as_stored])
 @pytest.mark.parametrize("size", [1, 40])
-async def test_a_search_finds_the_same_records_with_and_without_its_sieve(size):
+async def test_a_search_finds_the_same_records_with_and_without_its_sieve(size, table_of):
     rng = random.Random(size)
     fields = [(x, None, ()) for x in parts()] + [(b"k", x, ()) for x in parts()]
     fields += [(None, b"v", (("id", b""), ("trace", x))) for x in parts()]
     rng.shuffle(fields)
     records = [Record("t", 0, n, 0, 0, *each) for n, each in enumerate(fields)]
-    tables = [RecordTable.of(records[at : at + size]) for at in range(0, len(records), size)]
+    tables = [table_of(records[at : at + size]) for at in range(0, len(records), size)]
     shown = await Selection(None, None, View()).of(RecordTable.of(records))
     everything = list(map(shown.found, range(len(records))))
 

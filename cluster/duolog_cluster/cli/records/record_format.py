@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -35,7 +36,7 @@ _TEXTS: Final[dict[str, Callable[[RecordTable], Iterable[bytes]]]] = {
     "%s": lambda table: _data(table.values),
     "%k": lambda table: _data(table.keys),
     "%t": lambda table: once_each(str.encode, table.topics),
-    "%h": lambda table: [_headers(each) if each else b"" for each in table.headers],
+    "%h": lambda table: table.from_headers(partial(map, _headers)),
 }
 _NUMBERS: Final[dict[str, Callable[[RecordTable], Iterable[int]]]] = {
     "%S": lambda table: _lengths(table.values),

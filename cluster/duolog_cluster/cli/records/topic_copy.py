@@ -224,11 +224,12 @@ class _CopyRun:
             return False
 
         async def add(batches: deque[Batch]) -> None:
-            for batch in batches:
-                if has_other_registry and self._schemas.concerns(reader.table_of(batch)):
-                    raise _HasSchemasError
-                if not planner.add_batch(batch):
-                    await planner.add(reader.table_of(batch).records())
+            tables = map(reader.table_of, batches)
+            if has_other_registry and any(map(self._schemas.concerns, tables)):
+                raise _HasSchemasError
+            others = planner.add_batches(batches)
+            while others:
+                await planner.add(reader.decode(others).records())
 
         try:
             await self._records.read_batches("checking", add)

@@ -96,10 +96,10 @@ class Survey:
 
         self._add_times(timestamps)
 
-    def count_batch(self, count: int, oldest_ms: int, newest_ms: int) -> None:
+    def count_plain(self, count: int, timestamps: Iterable[int]) -> None:
         """Count copies whose keys and sizes can cause no warning."""
         self.count += count
-        self._add_times((oldest_ms, newest_ms))
+        self._add_times(timestamps)
 
     def may_have_refusals(self, target: TopicFacts, now_ms: int) -> bool:
         """Return whether `may_be_refused` holds for any of the copies."""

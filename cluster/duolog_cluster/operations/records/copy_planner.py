@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -194,27 +194,27 @@ class CopyPlanner:
         is_unchanged = target is not None and keeps_records(self.source, target.facts, self.options)
         return target if is_unchanged else None
 
-    def add_batch(self, batch: Batch) -> bool:
-        """Count a batch for `unchanged_target`. Returns False if `add` must see its records."""
-        target, count = self.unchanged_target, batch.header.records_count
+    def add_batches(self, batches: Iterable[Batch]) -> deque[Batch]:
+        """Count batches for `unchanged_target`. Returns those whose records `add` must see."""
+        target = self.unchanged_target
         assert target is not None, self.options
-        facts = target.facts
-        if earlier_count := count_copied(batch, facts, self._receipts):
-            if earlier_count < batch.end - batch.start or not batch.is_whole:
-                return False
-            self.tally.earlier_count += count
-            return True
-
-        if facts.has_retention and facts.limit("retention.bytes") is not None:
-            return False  # the plan adds up the sizes of the records
-        summary = summary_of(batch)
-        if summary is None or summary.largest_bytes > facts.max_message_bytes:
-            return False
-        if summary.lacks_key and facts.is_compacted:
-            return False
-        target.copies.count_batch(count, summary.oldest_ms, summary.newest_ms)
+        facts, others = target.facts, deque[Batch]()
+        needs_sizes = facts.has_retention and facts.limit("retention.bytes") is not None
+        count, times = 0, list[int]()
+        for batch in batches:
+            copied_count = count_copied(batch, facts, self._receipts)
+            if batch.is_whole and copied_count == batch.end - batch.start:
+                self.tally.earlier_count += batch.header.records_count
+                continue
+            summary = None if copied_count or needs_sizes else summary_of(batch)
+            if summary is None or summary.may_be_refused(facts):
+                others.append(batch)
+            else:
+                count += batch.header.records_count
+                times += summary.oldest_ms, summary.newest_ms
+        target.copies.count_plain(count, times)
         self.tally.count += count
-        return True
+        return others
 
     def start_over(self) -> None:
         """Forget the records that were added for `unchanged_target`."""

@@ -12,6 +12,7 @@ from itertools import compress, count, islice
 from typing import Any, Final, NamedTuple, Protocol
 
 from duolog import AuthorizationError
+from duolog_protocol.batches.record_decoding import Headers
 from duolog_registry.serde import Decoded, Framed, Serde, framed
 
 from ..record_lines import as_texts
@@ -21,7 +22,6 @@ from .texts import Found, Shown, shown_of
 
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 _FILTER_SECONDS: Final = 2
-_SCHEMA_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id"})
 _NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
 _WRONG_TYPES: Final = (
     "An expression evaluates to null where a field is missing or has the wrong type."
@@ -77,6 +77,8 @@ class Texts(NamedTuple):
         return cls([x.format if x else "text" for x in shown], [x and x.text for x in shown])
 
 
+HeaderText = tuple[str, str, str | None]
+"""The name of a header, and the format and the text of its value."""
 Row = tuple[Sequence[str | None], Sequence[int]]
 """The texts of a record's columns, and the places of those that are numbers."""
 
@@ -161,25 +163,31 @@ class Matches:
             return Texts(["text"] * len(texts), texts)
         return Texts.of([self._shown(part, at) for at in range(self.table.size)])
 
-    def header_texts(self) -> list[list[tuple[str, str, str | None]]]:
-        """Return the name, the format and the text of each header of each record."""
-        names, values = header_columns(self.table.headers)
-        texts = as_texts(values)
-        if texts is None:
-            column = Texts.of([shown_of(value, "auto") for value in values])
-        else:
-            column = Texts(["text"] * len(texts), texts)
-        flat = zip(names, *column, strict=True)
-        return [list(islice(flat, len(x))) if x else [] for x in self.table.headers]
+    def header_texts(self) -> list[list[HeaderText]]:
+        """Return the headers of each record. Records with equal headers share a list."""
+        return self.table.from_headers(header_texts)
+
+
+def header_texts(headers: list[Headers]) -> list[list[HeaderText]]:
+    """Return the texts of several sets of headers."""
+    names, values = header_columns(headers)
+    texts = as_texts(values)
+    if texts is None:
+        column = Texts.of([shown_of(value, "auto") for value in values])
+    else:
+        column = Texts(["text"] * len(texts), texts)
+    flat = zip(names, *column, strict=True)
+    return [list(islice(flat, len(each))) for each in headers]
 
 
 def frames_of(table: RecordTable, part: str) -> list[Framed | None]:
     """Return `framed` of each key or each value; nothing if none of them names a schema."""
     column, is_key = table.keys if part == "key" else table.values, part == "key"
     has_prefix = min(filter(None, column), default=b"").startswith(b"\0")
-    if not has_prefix and _SCHEMA_HEADERS.isdisjoint(header_columns(table.headers)[0]):
+    encoded = table.encoded_headers()
+    if not has_prefix and encoded is not None and b"_schema_id" not in b"".join(encoded):
         return []
-    frames = [framed(*each, is_key=is_key) for each in zip(column, table.headers, strict=True)]
+    frames = [framed(*each, is_key=is_key) for each in zip(column, table.headers(), strict=True)]
     return frames if any(frames) else []
 
 

@@ -7,10 +7,12 @@ one call, and only the few records that need it become objects.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import reduce
 from itertools import chain
-from operator import itemgetter
+from operator import iadd, itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
+from duolog_protocol.batches.record_columns import read_headers
 from duolog_protocol.batches.record_decoding import Headers, Record, tuples_of
 
 K = TypeVar("K")
@@ -30,7 +32,8 @@ class RecordTable(NamedTuple):
     timestamp_types: Sequence[int]
     keys: Sequence[bytes | None]
     values: Sequence[bytes | None]
-    headers: Sequence[Headers]
+    stored_headers: Sequence[Headers | bytes]
+    """Those from a batch stay encoded, because most jobs never look at them."""
     transactions: Sequence[str]
     """Committed, aborted or unstable. Empty without a transaction, or if that is unknown."""
 
@@ -45,7 +48,7 @@ class RecordTable(NamedTuple):
         """Return the records of several tables, one table after the other."""
         if len(tables) < 2:
             return tables[0] if tables else cls.of(())
-        return cls._make(list(chain.from_iterable(x)) for x in zip(*tables, strict=True))
+        return cls._make(reduce(iadd, x, list[Any]()) for x in zip(*tables, strict=True))
 
     @property
     def size(self) -> int:
@@ -54,11 +57,27 @@ class RecordTable(NamedTuple):
 
     def records(self) -> list[Record]:
         """Return an object for each record."""
-        return tuples_of(Record, *self[:-1])
+        return tuples_of(Record, *self[:-2], self.headers())
 
     def record(self, at: int) -> Record:
         """Return one record."""
-        return Record._make([column[at] for column in self[:-1]])
+        fields = [column[at] for column in self[:-2]]
+        return Record._make([*fields, _decoded(self.stored_headers[at])])
+
+    def headers(self) -> list[Headers]:
+        """Return the headers of each record."""
+        return self.from_headers(list)
+
+    def from_headers(self, convert: Callable[[list[Headers]], Iterable[V]]) -> list[V]:
+        """Return a value for each record. `convert` gets each distinct set of headers once."""
+        distinct = set(self.stored_headers)
+        results = dict(zip(distinct, convert(list(map(_decoded, distinct))), strict=True))
+        return list(map(results.__getitem__, self.stored_headers))
+
+    def encoded_headers(self) -> Sequence[bytes] | None:
+        """Return the headers of each record as a batch has them; None if they are decoded."""
+        column: Any = self.stored_headers
+        return column if column and isinstance(column[0], bytes) else None
 
     def sliced(self, start: int | None, end: int | None = None, step: int = 1) -> RecordTable:
         """Return a slice of the records."""
@@ -77,10 +96,13 @@ class RecordTable(NamedTuple):
         return RecordTable._make([[column[at] for at in places] for column in self])
 
     def memory_bytes(self) -> int:
-        """Estimate the memory that the records need."""
-        names, values = header_columns(self.headers)
-        parts: Iterable[Any] = chain(self.keys, self.values, names, values)
-        return _OBJECT_BYTES * (self.size + len(names)) + sum(map(len, filter(None, parts)))
+        """Estimate the memory that the records of batches need."""
+        parts: Iterable[Any] = chain(self.keys, self.values, self.encoded_headers() or ())
+        return _OBJECT_BYTES * self.size + sum(map(len, filter(None, parts)))
+
+
+def _decoded(headers: Headers | bytes) -> Headers:
+    return read_headers(headers) if isinstance(headers, bytes) else headers
 
 
 def header_columns(headers: Sequence[Headers]) -> tuple[list[str], list[bytes | None]]:

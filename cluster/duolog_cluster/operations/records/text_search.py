@@ -13,6 +13,8 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, compress, count
 from typing import Final
 
+from duolog_protocol.batches.record_decoding import Headers
+
 from .tables import RecordTable, header_columns
 from .texts import INTEGERS, Found, Shown
 
@@ -111,17 +113,26 @@ class Sieve:
     def places(self, table: RecordTable) -> set[int]:
         """Return the places of the records that may match, apart from their schemas."""
         places = self.among(table.keys) | self.among(table.values)
-        names, values = header_columns(table.headers)
-        if not names:
+        if not any(table.stored_headers):
             return places
 
-        headers = self.among(values, null=b"null")
+        # Encoded headers contain their names and values, and can be sifted like one text.
+        encoded = table.encoded_headers()
+        is_stored_as_shown = not (self._is_number or self._word in "null")
+        if encoded and is_stored_as_shown and b"".join(encoded).isascii():
+            return places | self.among(encoded)
+        return places.union(compress(count(), table.from_headers(self._may_be_in_headers)))
+
+    def _may_be_in_headers(self, headers: list[Headers]) -> list[bool]:
+        names, values = header_columns(headers)
+        hits = self.among(values, null=b"null")
         if wanted := {name for name in set(names) if self._word in name.casefold()}:
-            headers.update(compress(count(), map(wanted.__contains__, names)))
-        if headers:
-            ends = list(accumulate(map(len, table.headers)))
-            places.update(bisect_right(ends, at) for at in headers)
-        return places
+            hits.update(compress(count(), map(wanted.__contains__, names)))
+
+        ends, answers = list(accumulate(map(len, headers))), [False] * len(headers)
+        for at in hits:
+            answers[bisect_right(ends, at)] = True
+        return answers
 
     def among(self, column: Sequence[bytes | None], null: bytes = b"") -> set[int]:
         """Return the places of the keys or values that may match. `null` stands for None."""
@@ -142,10 +153,8 @@ class Sieve:
                 data = b"".join(parts)
 
         data = data.lower()
-        if needles := [each for each in self._needles(data) if each in data]:
-            ends = list(accumulate(map(len, parts)))
-            for needle in needles:
-                places.update(_parts_with(needle, data, ends))
+        for needle in self._needles(data):
+            places.update(_parts_with(needle, data, parts))
         return places
 
     def _is_in_integer(self, part: bytes) -> bool:
@@ -167,9 +176,10 @@ class Sieve:
         return [self._encoded]
 
 
-def _parts_with(needle: bytes, data: bytes, ends: Sequence[int]) -> Iterator[int]:
-    """Yield the place of each part of `data` in which a needle begins."""
+def _parts_with(needle: bytes, data: bytes, parts: Sequence[bytes]) -> Iterator[int]:
+    """Yield the place of each of the joined parts in which a needle begins."""
     position = data.find(needle)
+    ends = list(accumulate(map(len, parts))) if position >= 0 else []
     while position >= 0:
         at = bisect_right(ends, position)
         yield at

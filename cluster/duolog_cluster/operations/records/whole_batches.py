@@ -1,12 +1,12 @@
 """Lets a copy that changes nothing in its records work on whole batches. No I/O.
 
-The plan needs only a summary of each batch, and the target gets its bytes as they are. A batch for
-which that would give another result is decoded, and encoded again.
+The plan needs only a summary of each batch, and the target gets its bytes as they are. Small
+batches are joined. A batch for which that would give another result is decoded, and encoded again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Final, NamedTuple
 
@@ -21,15 +21,19 @@ from duolog_protocol.batches.batch_headers import (
 from duolog_protocol.batches.compression import Codec, compress, decompress
 from duolog_protocol.batches.record_columns import MIN_RECORD_BYTES
 from duolog_protocol.batches.record_encoding import BatchEncoder
-from duolog_protocol.batches.record_walk import Walk
+from duolog_protocol.batches.record_walk import Walk, renumbered
 from duolog_protocol.batches.records import RECORD_OVERHEAD_BYTES
+from duolog_protocol.batches.varints import VARINT
 
+from .copy_routes import TopicFacts
 from .tables import RecordTable
 from .windows import Batch
 
 _MIN_PLAIN_BYTES: Final = 64 << 10
 _MIN_COMPRESSED_BYTES: Final = 4 << 10
-"""Smaller batches are joined, because a request for each would cost more than encoding them."""
+"""Smaller batches are joined, because a request for each would cost more."""
+_JOINED_BYTES: Final = 512 << 10
+_VARINTS: Final = list(VARINT)
 _TIME_SHIFT_MS: Final = 1 << 61
 """A `Walk` ignores the timestamp -1, so it gets all timestamps shifted by this much."""
 
@@ -43,15 +47,32 @@ class Summary(NamedTuple):
     largest_bytes: int
     """No record needs more, in an uncompressed batch of its own."""
 
+    def may_be_refused(self, target: TopicFacts) -> bool:
+        """Return whether a key or a size can speak against one of the records."""
+        lacks_key = self.lacks_key and target.is_compacted
+        return lacks_key or self.largest_bytes > target.max_message_bytes
+
+
+class Forwarded(NamedTuple):
+    """A batch for the target, and the offsets that its records have in the source."""
+
+    records: EncodedRecords
+    offsets: Sequence[Sequence[int]]
+
 
 def _has_producers_form(batch: Batch) -> bool:
     """Return whether neither the range, nor compaction, nor a broker's clock has changed it."""
     return batch.is_whole and not batch.header.attributes & ~(CODEC_MASK | TRANSACTIONAL_BIT)
 
 
-def _stored_records(batch: Batch) -> memoryview:
-    start = batch.position
-    return memoryview(batch.data)[start + HEADER_BYTES : start + batch.header.size_bytes]
+def _stored_records(batch: Batch) -> bytes:
+    return batch.data[batch.position + HEADER_BYTES : batch.position + batch.header.size_bytes]
+
+
+def _plain_records(batch: Batch) -> bytes:
+    """Raises ValueError."""
+    codec, data = batch.header.codec, _stored_records(batch)
+    return decompress(Codec(codec), data, MAX_BATCH_BYTES) if codec else data
 
 
 def summary_of(batch: Batch) -> Summary | None:
@@ -62,7 +83,7 @@ def summary_of(batch: Batch) -> Summary | None:
     base_ms = header.base_timestamp + _TIME_SHIFT_MS
     walk = Walk(header.records_count, header.last_offset_delta, base_ms, False)
     try:
-        data = decompress(Codec(header.codec), _stored_records(batch), MAX_BATCH_BYTES)
+        data = _plain_records(batch)
         walk.feed(data, True)
     except ValueError:
         return None
@@ -72,30 +93,84 @@ def summary_of(batch: Batch) -> Summary | None:
     return Summary(oldest_ms, newest_ms, walk.lacks_key, largest_bytes) if oldest_ms >= 0 else None
 
 
-def passed_on(batch: Batch, codec: Codec, max_bytes: int) -> EncodedRecords | None:
-    """Return the records of a batch for the target. None if they must be encoded again."""
-    header = batch.header
-    is_small = header.size_bytes < (_MIN_COMPRESSED_BYTES if header.codec else _MIN_PLAIN_BYTES)
-    has_gaps = header.records_count <= header.last_offset_delta
-    if is_small or has_gaps or not _has_producers_form(batch):
-        return None
+class Forwarder:
+    """Turns the batches of a partition into those of the target, in their order."""
 
-    data = bytes(_stored_records(batch))
-    if header.codec != codec:
-        data = compress(codec, decompress(Codec(header.codec), data, MAX_BATCH_BYTES))
-    if HEADER_BYTES + len(data) > max_bytes:
-        return None
-    return EncodedRecords(
-        header.base_timestamp, header.max_timestamp, header.records_count, codec, data
-    )
+    def __init__(self, codec: Codec, max_bytes: int) -> None:
+        self._codec = codec
+        self._max_bytes = max_bytes
+        self._ready: list[Forwarded] = []
+        self._small: list[Batch] = []
+        self._pieces: list[bytes] = []
+        """The records of the small batches, numbered as one batch."""
+        self._count = self._size_bytes = 0
+
+    def add(self, batch: Batch) -> bool:
+        """Take a batch whose records are valid. Returns False if it must be decoded instead."""
+        header = batch.header
+        if header.records_count <= header.last_offset_delta or not _has_producers_form(batch):
+            return False
+        if header.size_bytes < (_MIN_COMPRESSED_BYTES if header.codec else _MIN_PLAIN_BYTES):
+            return self._join(batch)
+
+        if header.codec == self._codec:
+            data = _stored_records(batch)
+        else:
+            data = compress(self._codec, _plain_records(batch))
+        if HEADER_BYTES + len(data) > self._max_bytes:
+            return False
+        self._close_joined()
+        self._add_ready([batch], data)
+        return True
+
+    def _join(self, batch: Batch) -> bool:
+        data, count = _plain_records(batch), batch.header.records_count
+        room_bytes = min(self._max_bytes * 3 // 4, _JOINED_BYTES)  # compression can add some
+        needed_bytes = HEADER_BYTES + len(data) + RECORD_OVERHEAD_BYTES * count
+        if needed_bytes > room_bytes:
+            return False
+        if self._size_bytes + needed_bytes > room_bytes:
+            self._close_joined()
+
+        self._small.append(batch)
+        later_ms = batch.header.base_timestamp - self._small[0].header.base_timestamp
+        self._pieces.append(renumbered(data, self._count, later_ms, _VARINTS))
+        self._count += count
+        self._size_bytes += len(self._pieces[-1])
+        return True
+
+    def _close_joined(self) -> None:
+        if self._small:
+            data = b"".join(self._pieces)
+            self._add_ready(self._small, compress(self._codec, data) if self._codec else data)
+            self._small, self._pieces, self._count, self._size_bytes = [], [], 0, 0
+
+    def _add_ready(self, batches: list[Batch], data: bytes) -> None:
+        runs = [range(batches[0].start, batches[0].end)]
+        for batch in batches[1:]:
+            start = runs.pop().start if runs[-1].stop == batch.start else batch.start
+            runs.append(range(start, batch.end))
+        base_ms, max_ms = batches[0].header.base_timestamp, max(map(_max_timestamp, batches))
+        records = EncodedRecords(base_ms, max_ms, sum(map(len, runs)), self._codec, data)
+        self._ready.append(Forwarded(records, runs))
+
+    def take(self) -> list[Forwarded]:
+        """Return all that was added since the last call."""
+        self._close_joined()
+        ready, self._ready = self._ready, []
+        return ready
 
 
-def encoded(table: RecordTable, codec: Codec, max_bytes: int) -> Iterator[EncodedRecords]:
+def _max_timestamp(batch: Batch) -> int:
+    return batch.header.max_timestamp
+
+
+def encoded(table: RecordTable, codec: Codec, max_bytes: int) -> Iterator[Forwarded]:
     """Encode records as batches of up to `max_bytes`. A larger record gets a batch of its own."""
-    rows = list(zip(table.timestamps, table.keys, table.values, table.headers, strict=True))
+    rows = list(zip(table.timestamps, table.keys, table.values, table.headers(), strict=True))
     encode = BatchEncoder(codec)
 
-    def batches(start: int, end: int) -> Iterator[EncodedRecords]:
+    def batches(start: int, end: int) -> Iterator[Forwarded]:
         unnumbered = SimpleNamespace(producer_id=-1, producer_epoch=-1, base_sequence=-1)
         unnumbered.records, unnumbered.record_count = rows[start:end], end - start
         data = encode(unnumbered)
@@ -105,7 +180,8 @@ def encoded(table: RecordTable, codec: Codec, max_bytes: int) -> Iterator[Encode
         else:
             header = read_header(data)
             times = header.base_timestamp, header.max_timestamp
-            yield EncodedRecords(*times, end - start, codec, data[HEADER_BYTES:])
+            records = EncodedRecords(*times, end - start, codec, data[HEADER_BYTES:])
+            yield Forwarded(records, [table.offsets[start:end]])
 
     # The estimate is above the encoded size, so a batch rarely has to be halved.
     pieces_count = -(-table.memory_bytes() // max_bytes)

@@ -16,6 +16,7 @@ from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_columns
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
+from duolog_runtime.heap import reuse_large_buffers
 
 from .batches import batches_of
 from .tables import RecordTable
@@ -60,7 +61,9 @@ class Batch(NamedTuple):
     def table(self) -> RecordTable:
         """Decode the wanted records. Raises CorruptBatchError."""
         header = self.header
-        columns = decode_columns(self.data, self.position, header, max_bytes=MAX_BATCH_BYTES)
+        columns = decode_columns(
+            self.data, self.position, header, max_bytes=MAX_BATCH_BYTES, skips_headers=True
+        )
         offsets, timestamps, keys, values, headers = columns
         count = len(offsets)
         table = RecordTable(
@@ -149,6 +152,7 @@ class WindowReader:
 
     async def windows(self, unread: Sequence[Unread]) -> AsyncGenerator[Window]:
         """Yield all of the ranges, partition by partition, and update `unread`. Raises Error."""
+        reuse_large_buffers()
         coming = deque(each for each in unread if each.start < each.end)
         reads: deque[asyncio.Task[Window]] = deque()
 
