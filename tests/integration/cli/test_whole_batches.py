@@ -4,17 +4,19 @@ import json
 import random
 import time
 from collections import Counter
+from functools import partial
 
 import pytest
 
 from duolog import Error, Producer
 from duolog.admin.batches import Brokers
 from duolog_cluster.operations.records import copying, windows
+from duolog_cluster.operations.records.copy_routes import CopyOptions
 from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.batch_rewriting import read_keys, retain_records
 
 pytestmark = pytest.mark.one_loop
-RECORD_BY_RECORD = ("--until", "2200-01-01")
+ALL_SELECTED = ("--until", "2200-01-01")
 """Selects all records, but only after a look at each."""
 SMALL = "duolog_cluster.operations.records.whole_batches._MIN_{}_BYTES"
 BACKLOG = "duolog_cluster.cli.records.consume._MIN_BACKLOG"
@@ -64,6 +66,13 @@ def compact(monkeypatch):
     monkeypatch.setattr(Brokers, "fetch", fetch_compacted)
 
 
+async def record_by_record(duolog, *words):
+    """Run a copy on the general path, which routes each record."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(CopyOptions, "keeps_fields", False)
+        return await duolog.try_("topic", "copy", *words)
+
+
 async def stored(duolog, topic):
     lines = map(json.loads, (await duolog("consume", topic, "-eJ")).splitlines())
     return sorted((x | {"topic": "", "offset": 0} for x in lines), key=lambda x: x["partition"])
@@ -72,18 +81,18 @@ async def stored(duolog, topic):
 @pytest.fixture
 def counts(monkeypatch):
     """Counts the fetches of the topic t, and the records that are decoded."""
-    counts, fetch, table = Counter(), Brokers.fetch, windows.Batch.table
+    counts, fetch, columns = Counter(), Brokers.fetch, windows.Batch.columns
 
     async def counted_fetch(self, offsets, **keywords):
         counts["fetches"] += any(tp.topic == "t" for tp in offsets)
         return await fetch(self, offsets, **keywords)
 
-    def counted_table(batch):
+    def counted_columns(batch):
         counts["decoded"] += batch.header.records_count
-        return table(batch)
+        return columns(batch)
 
     monkeypatch.setattr(Brokers, "fetch", counted_fetch)
-    monkeypatch.setattr(windows.Batch, "table", counted_table)
+    monkeypatch.setattr(windows.Batch, "columns", counted_columns)
     return counts
 
 
@@ -94,21 +103,37 @@ async def test_both_ways_copy_and_count_the_same_records(duolog, monkeypatch, so
         compact(monkeypatch)
     count = 92 if source == "compacted" else 120
     assert await duolog("topic", "count", "t") == f"{count}\n"
-    assert await duolog("topic", "count", "t", *RECORD_BY_RECORD) == f"{count}\n"
+    assert await duolog("topic", "count", "t", *ALL_SELECTED) == f"{count}\n"
 
     # The first run cuts batches, so the second finds receipts for parts of them.
-    results = []
-    for target, small_bytes, options in ("a", 0, RECORD_BY_RECORD), ("b", 0, ()), ("c", 9999, ()):
-        monkeypatch.setattr(SMALL.format("PLAIN"), small_bytes)
-        monkeypatch.setattr(SMALL.format("COMPRESSED"), small_bytes)
+    async def copies(target, run, *options):
         await duolog("topic", "create", target, "-p", "2")
         steps = [("--offsets", "0:5-30,1:20-70"), ("--dry-run",), (), ()]
-        printed = [await duolog("topic", "copy", "t", target, *options, *x) for x in steps]
-        printed[1] = printed[1].replace(f" to {target},", "")
-        results.append((printed, await stored(duolog, target)))
-    assert results[0] == results[1] == results[2]
-    assert len(results[0][1]) == count
-    assert results[0][0][3].startswith(f"copied 0 records\nskipped {count} records")
+        printed = [(await run("t", target, *options, *each)).out for each in steps]
+        return [x.replace(f" to {target},", "") for x in printed], await stored(duolog, target)
+
+    printed, records = expected = await copies("a", partial(record_by_record, duolog))
+    assert len(records) == count
+    assert printed[3].startswith(f"copied 0 records\nskipped {count} records")
+    copy = partial(duolog.try_, "topic", "copy")
+    assert await copies("tables", copy, *ALL_SELECTED) == expected
+    assert await copies("joined", copy) == expected
+    monkeypatch.setattr(SMALL.format("PLAIN"), 0)
+    monkeypatch.setattr(SMALL.format("COMPRESSED"), 0)
+    assert await copies("passed", copy) == expected
+
+
+@pytest.mark.parametrize("partitioner", ["murmur2", "crc32"])
+async def test_both_ways_move_keys_to_the_same_partitions(duolog, partitioner):
+    await duolog("topic", "create", "t", "-p", "2")
+    await duolog("topic", "create", "a", "b", "-p", "5")
+    await duolog("produce", "t", "-K:", given=b"".join(b"%d:%d\n" % (n % 40, n) for n in range(99)))
+    options = "--yes", "--partitioner", partitioner
+    expected = await record_by_record(duolog, "t", "a", *options)
+    done = await duolog.try_("topic", "copy", "t", "b", *options)
+    assert done.out == expected.out == "copied 99 records\n"
+    assert ("were placed by murmur2" in done.errors) == (partitioner == "crc32")
+    assert await stored(duolog, "b") == await stored(duolog, "a")
 
 
 @pytest.mark.parametrize("option", ["--again", "--compression=lz4", "--compression=none"])
@@ -134,7 +159,7 @@ async def test_both_ways_warn_of_the_same(duolog, monkeypatch, setting):
     await fill(duolog)
     await duolog("topic", "create", "u", "-p", "2", "-c", setting)
     plan = await duolog.try_("topic", "copy", "t", "u", "--dry-run")
-    assert plan == await duolog.try_("topic", "copy", "t", "u", "--dry-run", *RECORD_BY_RECORD)
+    assert plan == await record_by_record(duolog, "t", "u", "--dry-run")
     assert ("warning" in plan.errors) == (setting != "max.message.bytes=300")
     if not plan.errors:  # the batches are too large, and the records are not
         await duolog("topic", "copy", "t", "u", "--compression=none")

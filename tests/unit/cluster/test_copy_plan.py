@@ -41,7 +41,7 @@ def planned(
     source = TopicFacts("t", 3, USUAL | dict(own))
     target = CopyTarget(TopicFacts("u", partitions, USUAL | dict(settings)), **dict(has))
     for each in present:
-        target.placement.add(each, partitions)
+        target.placement.add([each.key], each.partition, partitions)
     target.copies.add([route(each, source, target.facts, options) for each in records], source)
     counts = {name: len(codecs) - at for at, name in enumerate(codecs)}
     return plan_copy(source, counts, [target], options, NOW)

@@ -10,7 +10,7 @@ from duolog import TopicPartition
 from duolog_cluster.operations.records.selection import Selection, View
 from duolog_cluster.operations.records.tables import RecordTable
 from duolog_cluster.operations.records.text_search import Search
-from duolog_cluster.operations.records.windows import Batch
+from duolog_cluster.operations.records.windows import Batch, WindowReader
 from duolog_protocol.batches.batch_headers import read_header
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import BatchBuilder
@@ -47,7 +47,8 @@ def as_stored(records):
     for record in records:
         builder.append(0, record.key, record.value, record.headers)
     data, start = builder.build(base_offset=records[0].offset), records[0].offset
-    table = Batch(TopicPartition("t", 0), data, 0, read_header(data), start, 9999, "").table()
+    batch = Batch(TopicPartition("t", 0), data, 0, read_header(data), start, 9999, "")
+    (table,) = WindowReader(None, "t", {}, is_committed_only=False).tables([batch])
     assert table.records() == records
     return table
 

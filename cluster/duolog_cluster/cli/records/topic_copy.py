@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 from collections import deque
-from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
@@ -27,6 +26,7 @@ from ...operations.records.copy_planner import CopyPlanner, CopyTally, read_fact
 from ...operations.records.copy_routes import PARTITIONERS, CopyOptions
 from ...operations.records.copying import Copier, copier_of
 from ...operations.records.schema_copy import PARTS, Registries, SchemaCopy
+from ...operations.records.tables import RecordTable
 from ...operations.records.topic_clone import Clone, plan_clone
 from ...operations.records.windows import Batch
 from ..admin.layout import retried
@@ -196,10 +196,12 @@ class _CopyRun:
             parts = [part for part in PARTS if f"{part}-schema" not in options.ignore]
             self._schemas = SchemaCopy(self._records.topic, parts)
 
-        async def add(records: Sequence[Record]) -> None:
-            copies = await planner.add(records, may_change_keys=has_other_registry)
-            for topic in copies if has_other_registry else ():
-                for copy in copies[topic]:
+        async def add(table: RecordTable) -> None:
+            if not (has_other_registry and self._schemas.concerns(table)):
+                await planner.add_table(table, may_change_keys=has_other_registry)
+                return
+            for topic, copies in (await planner.add(table.records(), may_change_keys=True)).items():
+                for copy in copies:
                     self._schemas.add(copy.record, topic)
 
         await planner.start()
@@ -224,12 +226,11 @@ class _CopyRun:
             return False
 
         async def add(batches: deque[Batch]) -> None:
-            tables = map(reader.table_of, batches)
+            tables = reader.tables(batches)
             if has_other_registry and any(map(self._schemas.concerns, tables)):
                 raise _HasSchemasError
-            others = planner.add_batches(batches)
-            while others:
-                await planner.add(reader.decode(others).records())
+            for table in reader.tables(planner.add_batches(batches)):
+                await planner.add_table(table)
 
         try:
             await self._records.read_batches("checking", add)
@@ -317,8 +318,11 @@ class _CopyRun:
         def rewrite(record: Record) -> Record:
             return self._schemas.rewritten(record, self._topic_for(record))
 
-        async def send(records: Sequence[Record]) -> None:
-            await copier.send(records, rewrite if self._schemas.is_needed else None)
+        async def send(table: RecordTable) -> None:
+            if self._schemas.is_needed:
+                await copier.send(table.records(), rewrite)
+            else:
+                await copier.send_table(table)
 
         def report_stop() -> None:
             _report(copier.tally)

@@ -33,6 +33,9 @@ class NextRecord(NamedTuple):
 def batches_of(fetched: kb.FetchPartitionResponse) -> Iterator[tuple[int, BatchHeader, bool]]:
     """Yield the place and the header of each batch, and whether its transaction was aborted."""
     coming = sorted(fetched.aborted_transactions, key=lambda each: -each.first_offset)
+    if not coming:
+        yield from ((at, header, False) for at, header in iter_headers(fetched.records))
+        return
     aborted: set[int] = set()
     for at, header in iter_headers(fetched.records):
         while coming and coming[-1].first_offset <= header.last_offset:

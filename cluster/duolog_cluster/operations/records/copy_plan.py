@@ -9,15 +9,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import repeat
+from operator import countOf
 from typing import Final, NamedTuple
 
+from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.record_decoding import Record
+from duolog_protocol.batches.records import record_size_bytes
 from duolog_protocol.remedies import topic_change
 
 from ..phrases import counted, period
 from ..plans import listed
 from .copy_routes import PARTITIONERS, CopyOptions, RoutedRecord, TopicFacts
 from .dead_letters import Failures
+from .tables import RecordTable
 
 NO_CODEC: Final = "none"
 _PARTITIONER_USERS: Final = {"murmur2": "duolog and Kafka's Java client", "crc32": "librdkafka"}
@@ -30,14 +35,13 @@ class KeyPlacement:
     keyed_count: int = 0
     misplaced: Counter[str] = field(default_factory=Counter)
 
-    def add(self, record: Record, partitions_count: int) -> None:
-        """Count one record of a topic with this number of partitions."""
-        if record.key is None:
-            return
-        self.keyed_count += 1
+    def add(self, keys: Sequence[bytes | None], partition: int, partitions_count: int) -> None:
+        """Count records of one partition, in a topic with this number of partitions."""
+        present = [key for key in keys if key is not None]
+        self.keyed_count += len(present)
         for name, partitioner in PARTITIONERS.items():
-            if partitioner(record.key, partitions_count) != record.partition:
-                self.misplaced[name] += 1
+            placed_count = countOf(map(partitioner, present, repeat(partitions_count)), partition)
+            self.misplaced[name] += len(present) - placed_count
 
     @property
     def partitioners(self) -> list[str]:
@@ -76,7 +80,19 @@ class Survey:
         if needs_placement or None in partitions:
             for record, partition in zip(records, partitions, strict=True):
                 self.moved_count += partition is None and record.key is not None
-                self.placement.add(record, source.partitions_count)
+                self.placement.add([record.key], record.partition, source.partitions_count)
+
+    def add_table(
+        self, table: RecordTable, source: TopicFacts, *, moves_keys: bool, needs_placement: bool
+    ) -> None:
+        """Like `add`, for records of one partition that keep their fields."""
+        record_sizes = map(record_size_bytes, table.keys, table.values, table.headers())
+        sizes = [HEADER_BYTES + size for size in record_sizes]
+        self.count_records(sizes, table.keys, table.timestamps, lambda n: place_of(table.record(n)))
+        if moves_keys:
+            self.moved_count += table.size - table.keys.count(None)
+        if moves_keys or needs_placement:
+            self.placement.add(table.keys, table.partitions[0], source.partitions_count)
 
     def count_records(
         self,

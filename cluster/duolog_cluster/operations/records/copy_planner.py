@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -24,11 +24,12 @@ from ..resets import offsets_at
 from ..samples import count_offsets
 from .batches import next_records
 from .copy_plan import CopyPlan, CopyTarget, Survey, plan_copy
-from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, keeps_records, route
+from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, keeps_partitions, route
 from .dead_letters import FailedRecord, failed_record_of
 from .receipts import TRANSACTIONAL_ID_PREFIX, Receipts, read_receipts
 from .scan import Query, Scan
 from .selection import Selection
+from .tables import RecordTable
 from .whole_batches import summary_of
 from .windows import Batch, Unread
 
@@ -191,14 +192,37 @@ class CopyPlanner:
     def unchanged_target(self) -> CopyTarget | None:
         """The target, if the records keep their fields and partitions there."""
         target = self.targets.get(self.options.target or "")
-        is_unchanged = target is not None and keeps_records(self.source, target.facts, self.options)
-        return target if is_unchanged else None
+        if target is None or not self.options.keeps_fields:
+            return None
+        return target if keeps_partitions(self.source, target.facts, self.options) else None
 
-    def add_batches(self, batches: Iterable[Batch]) -> deque[Batch]:
+    def target_for_all(self, table: RecordTable, receipts: Receipts | None) -> CopyTarget | None:
+        """Return the target if it lacks all records of a table, and their fields need no change."""
+        target = self.targets.get(self.options.target or "")
+        if target is None or not self.options.keeps_fields:
+            return None
+        if len(set(table.partitions)) != 1 or min(table.timestamps) < 0:
+            return None
+        place = target.facts.topic_id, table.partitions[0]
+        return None if receipts and receipts.may_have_any(*place, table.offsets) else target
+
+    async def add_table(self, table: RecordTable, *, may_change_keys: bool = False) -> None:
+        """Like `add`, with less work for each record if they all have the same route."""
+        target = self.target_for_all(table, self._receipts)
+        if target is None:
+            await self.add(table.records(), may_change_keys=may_change_keys)
+            return
+        moves_keys = not keeps_partitions(self.source, target.facts, self.options)
+        target.copies.add_table(
+            table, self.source, moves_keys=moves_keys, needs_placement=may_change_keys
+        )
+        self.tally.count += table.size
+
+    def add_batches(self, batches: Iterable[Batch]) -> list[Batch]:
         """Count batches for `unchanged_target`. Returns those whose records `add` must see."""
         target = self.unchanged_target
         assert target is not None, self.options
-        facts, others = target.facts, deque[Batch]()
+        facts, others = target.facts, list[Batch]()
         needs_sizes = facts.has_retention and facts.limit("retention.bytes") is not None
         count, times = 0, list[int]()
         for batch in batches:
@@ -292,8 +316,8 @@ class CopyPlanner:
         scan = Scan(self.admin, Selection.of_everything(), Query(target.facts.name))
         has_records = False
         async for group in scan.everything(tails):
-            for record in group.table.records():
-                target.placement.add(record, target.facts.partitions_count)
+            for partition in group.table.partitions[:1]:
+                target.placement.add(group.table.keys, partition, target.facts.partitions_count)
             has_records |= not {"", "committed"}.isdisjoint(group.table.transactions)
         target.codecs = frozenset(scan.reader.codecs)
         if not has_records and not await self._has_committed_records(target):

@@ -44,6 +44,11 @@ class CopyOptions(NamedTuple):
     can_merge: bool = True
     """Whether the caller can read all partitions in the order of their timestamps."""
 
+    @property
+    def keeps_fields(self) -> bool:
+        """Whether `route` changes at most the partition of a record that has a timestamp."""
+        return bool(self.target) and self.keeps_timestamps
+
     def topic_for(self, record: Record) -> str | None:
         """Return the topic of a record's copy; None for a record that is left out."""
         return self.target or origin_of(record)
@@ -115,16 +120,15 @@ def _kept_partition(
     if not options.keeps_partitions:
         return None
     if options.target:
-        return record.partition if source.partitions_count == target.partitions_count else None
+        return record.partition if keeps_partitions(source, target, options) else None
     named = origin_partition(record)
     return named if named is not None and named < target.partitions_count else None
 
 
-def keeps_records(source: TopicFacts, target: TopicFacts, options: CopyOptions) -> bool:
-    """Return whether `route` leaves each record that has a timestamp as it is, and where it is."""
-    keeps_partitions = source.partitions_count == target.partitions_count
-    keeps_fields = options.keeps_partitions and options.keeps_timestamps
-    return bool(options.target) and keeps_partitions and keeps_fields
+def keeps_partitions(source: TopicFacts, target: TopicFacts, options: CopyOptions) -> bool:
+    """Return whether each record stays in the partition with its number."""
+    has_same_count = source.partitions_count == target.partitions_count
+    return bool(options.target) and options.keeps_partitions and has_same_count
 
 
 def may_be_refused(routed: RoutedRecord, target: TopicFacts, now_ms: int) -> bool:

@@ -36,6 +36,7 @@ _SETTINGS: Final = {
 }
 _VERSION: Final = "1"
 _BLOCK_OFFSETS: Final = 1 << 16
+_MAX_SPAN: Final = 1 << 24
 _BLOCK_LETTERS: Final = 1 << 8
 _FETCH_BYTES: Final = 1 << 20
 
@@ -90,6 +91,12 @@ class Receipts:
             if bits := self._bits.get((target_id, partition, number)):
                 count += (int.from_bytes(bits[place], "little") & mask).bit_count()
         return count
+
+    def may_have_any(self, target_id: str, partition: int, offsets: Sequence[int]) -> bool:
+        """Return False if the target has none of the records with these increasing offsets."""
+        span = range(offsets[0], offsets[-1] + 1)
+        is_across_gap = len(span) > _MAX_SPAN
+        return is_across_gap or self.count_in(target_id, partition, span) > 0
 
     def add_offsets(self, target_id: str, partition: int, offsets: Sequence[int]) -> None:
         """Note records of the next transaction by their increasing offsets."""

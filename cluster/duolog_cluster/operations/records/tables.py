@@ -7,9 +7,8 @@ one call, and only the few records that need it become objects.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import reduce
 from itertools import chain
-from operator import iadd, itemgetter
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
 from duolog_protocol.batches.record_columns import read_headers
@@ -42,13 +41,6 @@ class RecordTable(NamedTuple):
         """Return the table of records."""
         columns = zip(*records, strict=True) if records else [()] * len(Record._fields)
         return cls._make((*columns, [""] * len(records)))
-
-    @classmethod
-    def joined(cls, tables: Sequence[RecordTable]) -> RecordTable:
-        """Return the records of several tables, one table after the other."""
-        if len(tables) < 2:
-            return tables[0] if tables else cls.of(())
-        return cls._make(reduce(iadd, x, list[Any]()) for x in zip(*tables, strict=True))
 
     @property
     def size(self) -> int:
@@ -96,8 +88,9 @@ class RecordTable(NamedTuple):
         return RecordTable._make([[column[at] for at in places] for column in self])
 
     def memory_bytes(self) -> int:
-        """Estimate the memory that the records of batches need."""
-        parts: Iterable[Any] = chain(self.keys, self.values, self.encoded_headers() or ())
+        """Estimate the memory that the records need."""
+        headers = self.encoded_headers() or chain(*header_columns(self.headers()))
+        parts: Iterable[Any] = chain(self.keys, self.values, headers)
         return _OBJECT_BYTES * self.size + sum(map(len, filter(None, parts)))
 
 

@@ -29,10 +29,10 @@ from .copy_routes import TopicFacts
 from .tables import RecordTable
 from .windows import Batch
 
-_MIN_PLAIN_BYTES: Final = 64 << 10
+_MIN_PLAIN_BYTES: Final = 256 << 10
 _MIN_COMPRESSED_BYTES: Final = 4 << 10
 """Smaller batches are joined, because a request for each would cost more."""
-_JOINED_BYTES: Final = 512 << 10
+_JOINED_BYTES: Final = 1 << 20
 _VARINTS: Final = list(VARINT)
 _TIME_SHIFT_MS: Final = 1 << 61
 """A `Walk` ignores the timestamp -1, so it gets all timestamps shifted by this much."""

@@ -5,16 +5,23 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 from duolog import Error, OffsetOutOfRangeError, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
 from duolog.values import OffsetSpec
-from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError, check_crc
+from duolog_protocol.batches.batch_headers import (
+    CONTROL_BIT,
+    TRANSACTIONAL_BIT,
+    BatchHeader,
+    CorruptBatchError,
+    check_crc,
+)
 from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.batches.record_decoding import Columns, decode_columns
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
 from duolog_runtime.heap import reuse_large_buffers
 
@@ -58,28 +65,15 @@ class Batch(NamedTuple):
         """Whether all of its records are wanted."""
         return self.end - self.start > self.header.last_offset_delta
 
-    def table(self) -> RecordTable:
-        """Decode the wanted records. Raises CorruptBatchError."""
-        header = self.header
+    def columns(self) -> Columns:
+        """Decode the wanted records, except for their headers. Raises CorruptBatchError."""
         columns = decode_columns(
-            self.data, self.position, header, max_bytes=MAX_BATCH_BYTES, skips_headers=True
-        )
-        offsets, timestamps, keys, values, headers = columns
-        count = len(offsets)
-        table = RecordTable(
-            [self.tp.topic] * count,
-            [self.tp.partition] * count,
-            offsets,
-            timestamps,
-            [header.timestamp_type] * count,
-            keys,
-            values,
-            headers,
-            [self.transaction] * count,
+            self.data, self.position, self.header, max_bytes=MAX_BATCH_BYTES, skips_headers=True
         )
         if self.is_whole:
-            return table
-        return table.sliced(bisect_left(offsets, self.start), bisect_left(offsets, self.end))
+            return columns
+        start, end = (bisect_left(columns.offsets, each) for each in (self.start, self.end))
+        return Columns._make([column[start:end] for column in columns])
 
 
 class Window:
@@ -106,10 +100,13 @@ class Window:
         for at, header, is_aborted in batches_of(fetched):
             if self.end >= self.wanted_end:
                 return
-            if self.end == self.start and header.base_offset < self.start:
-                self.start = self.end = max(header.base_offset, lowest)
-            start = max(self.end, header.base_offset)
-            self.end = min(header.next_offset, self.wanted_end)
+            start = header.base_offset
+            end = min(start + header.last_offset_delta + 1, self.wanted_end)
+            if start < self.end:
+                if self.end == self.start:
+                    self.start = self.end = max(start, lowest)
+                start = self.end
+            self.end = end
             try:
                 check_crc(data, at, header)
             except CorruptBatchError as error:
@@ -117,11 +114,13 @@ class Window:
                 continue
 
             state = ""
-            if header.is_transactional:
+            if header.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT):
+                if header.is_control:
+                    continue
                 outcome = "aborted" if is_aborted else "committed"
                 state = outcome if is_stable else "unstable"
-            if header.records_count and start < self.end and not header.is_control:
-                self.batches.append(Batch(tp, data, at, header, start, self.end, state))
+            if header.records_count and start < end:
+                self.batches.append(Batch(tp, data, at, header, start, end, state))
 
 
 def _skipped(tp: TopicPartition, error: CorruptBatchError) -> str:
@@ -233,28 +232,40 @@ class WindowReader:
 
     def decode(self, batches: deque[Batch], *, is_backward: bool = False) -> RecordTable:
         """Remove as many batches from the near end as suit one table, and return their records."""
-        tables: list[RecordTable] = []
-        count = size_bytes = 0
-        while batches and count < _TABLE_RECORDS and size_bytes < _TABLE_BYTES:
+        tp, size_bytes = batches[0].tp if batches else TopicPartition("", 0), 0
+        columns: list[list[Any]] = [[] for _ in RecordTable._fields[2:]]
+        offsets, timestamps, types, keys, values, headers, transactions = columns
+        while batches and len(offsets) < _TABLE_RECORDS and size_bytes < _TABLE_BYTES:
             batch = batches.pop() if is_backward else batches.popleft()
-            table = self.table_of(batch)
-            tables.append(table.sliced(None, step=-1) if is_backward else table)
-            count += table.size
-            if batch.header.codec and batches:  # only compression can exceed the size of a fetch
-                size_bytes += table.memory_bytes()
-        return RecordTable.joined(tables)
+            try:
+                new = batch.columns()
+            except CorruptBatchError as error:
+                self._damaged.add((tp.partition, batch.header.base_offset))
+                self._skip(_skipped(tp, error))
+                continue
+            if is_backward:
+                new = Columns._make([column[::-1] for column in new])
 
-    def table_of(self, batch: Batch) -> RecordTable:
-        """Return the wanted records of a batch; none if it is damaged."""
-        try:
-            return batch.table()
-        except CorruptBatchError as error:
-            self._damaged.add((batch.tp.partition, batch.header.base_offset))
-            self._skip(_skipped(batch.tp, error))
-            return RecordTable.of(())
+            offsets += new.offsets
+            timestamps += new.timestamps
+            types += [batch.header.timestamp_type] * len(new.offsets)
+            keys += new.keys
+            values += new.values
+            headers += new.headers
+            transactions += [batch.transaction] * len(new.offsets)
+            if batches and batch.header.codec:  # only compression can exceed the size of a fetch
+                parts: Iterable[Any] = chain(new.keys, new.values, new.headers)
+                size_bytes += sum(map(len, filter(None, parts)))
+        return RecordTable([tp.topic] * len(offsets), [tp.partition] * len(offsets), *columns)
+
+    def tables(self, batches: Iterable[Batch]) -> Iterator[RecordTable]:
+        """Yield the records of batches, without those of damaged ones."""
+        rest = deque(batches)
+        while rest:
+            yield self.decode(rest)
 
     def is_damaged(self, batch: Batch) -> bool:
-        """Return whether `table_of` has failed for a batch, although its checksum is correct."""
+        """Return whether `decode` has failed for a batch, although its checksum is correct."""
         return (batch.tp.partition, batch.header.base_offset) in self._damaged
 
     def _skip(self, note: str) -> None:
