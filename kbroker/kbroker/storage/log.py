@@ -226,9 +226,7 @@ class Log:
         self.check_online()
         self.epochs.assign(epoch, self.log_end_offset)
 
-    def append(
-        self, batches: Sequence[Buffer], headers: Sequence[BatchHeader], *, wall_ms: int
-    ) -> bool:
+    def append(self, batches: list[Buffer], headers: list[BatchHeader], *, wall_ms: int) -> bool:
         """Append complete batches in one write, or in several if they need new segments.
 
         The caller has validated the batches, and set their offsets and leader epochs. Each buffer
@@ -272,16 +270,17 @@ class Log:
         assert size_bytes == len(data), (size_bytes, len(data))
 
         # A failed write is undone, so that the next append does not follow half a batch.
-        old_active: Segment = self.segments.active
+        active: Segment = self.segments.active
+        has_rolled = False
         try:
             if has_new_epoch:
                 self._assign_epochs(headers)
-            if size_bytes > self._config.segment_bytes or old_active.should_roll(
-                size_bytes, end_offset - 1, max_timestamp, wall_ms
-            ):
+            is_full = active.should_roll(size_bytes, end_offset - 1, max_timestamp, wall_ms)
+            if is_full or (len(headers) > 1 and size_bytes > self._config.segment_bytes):
                 self._append_over_segments(batches, headers, wall_ms)
+                has_rolled = self.segments.active is not active
             else:
-                self._write((data,), headers, wall_ms)
+                self._write(active, batches if len(batches) == 1 else [data], headers, wall_ms)
         except OSError as error:
             self._undo_append(start_offset, error)
             self.refuse(error)
@@ -289,7 +288,7 @@ class Log:
         # `tail` caches the newest batches for readers, and `unsynced` tracks the next sync's work.
         self.tail.append(data, headers[0].base_offset, end_offset)
         self.unsynced.on_appended(data)
-        return self.segments.active is not old_active
+        return has_rolled
 
     def roll(self, wall_ms: int) -> None:
         """Seal the active segment and start an empty one. Raises DiskFullError, LogOfflineError."""
@@ -712,7 +711,7 @@ class Log:
             # An empty segment accepts any size, so the size of the unwritten group is checked too.
             if should_roll or (group and size_bytes > self._config.segment_bytes):
                 if group:
-                    self._write(group, group_headers, wall_ms)
+                    self._write(self.segments.active, group, group_headers, wall_ms)
                     group = []
                     group_headers = []
                     group_bytes = 0
@@ -725,25 +724,23 @@ class Log:
             group.append(buffer)
             group_headers.append(header)
             group_bytes += header.size_bytes
-        self._write(group, group_headers, wall_ms)
+        self._write(self.segments.active, group, group_headers, wall_ms)
 
     def _write(
-        self, buffers: Sequence[Buffer], headers: Sequence[BatchHeader], wall_ms: int
+        self, active: Segment, buffers: list[Buffer], headers: list[BatchHeader], wall_ms: int
     ) -> None:
         """Write to the active segment, then update log end and producer state."""
-        active: Segment = self.segments.active
         active.append(buffers, headers)
         active.modified_ms = wall_ms
         self.log_end_offset = active.end_offset
 
-        replay = self.producers.replay
         batches = None
         for index, header in enumerate(headers):
             if header.attributes & CONTROL_BIT and header.producer_id >= 0:
                 batches = batches or split_batches(buffers, headers)
                 replay_control_batch(self.producers, self.aborted, batches[index], header)
             elif header.producer_id >= 0:
-                replay(header)
+                self.producers.replay(header)
 
     def _roll(self, base_offset: int, wall_ms: int) -> None:
         """Seal the active segment and start a new one. After an OSError, nothing has changed."""

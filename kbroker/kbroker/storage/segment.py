@@ -10,7 +10,6 @@ Source: Kafka `LogSegment`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -272,7 +271,7 @@ class Segment:
             entries_count >= index_bytes // OFFSET_ENTRY_BYTES or len(self.time_index) >= time_limit
         )
 
-    def append(self, buffers: Sequence[Buffer], headers: Sequence[BatchHeader]) -> None:
+    def append(self, buffers: list[Buffer], headers: list[BatchHeader]) -> None:
         """Append complete batches with one write. Raises OSError.
 
         After an error, only bytes beyond `size_bytes` may have changed. `drop_unfinished_write`

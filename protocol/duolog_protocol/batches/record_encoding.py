@@ -50,13 +50,17 @@ def _encode_records(records: list[Any]) -> tuple[bytes, int]:
     timestamp: int
     key: bytes | None
     value: bytes | None
+    previous_timestamp = base_timestamp
+    stamp = b"\0" + table[0]  # with the attributes
     for delta, record in enumerate(records):
         fields: tuple[int, bytes | None, bytes | None, Any] = record
         timestamp, key, value, headers = fields
-        later = timestamp - base_timestamp
-        if timestamp > max_timestamp:  # noqa: PLR1730 a call would cost more
-            max_timestamp = timestamp
-        stamp: bytes = table[later] if 0 <= later < end else encode_varint(later)
+        if timestamp != previous_timestamp:
+            previous_timestamp = timestamp
+            later = timestamp - base_timestamp
+            stamp = b"\0" + (table[later] if 0 <= later < end else encode_varint(later))
+            if timestamp > max_timestamp:  # noqa: PLR1730 a call would cost more
+                max_timestamp = timestamp
         offset: bytes = table[delta] if delta < end else encode_varint(delta)
         if key is None:
             key, key_length = b"", _NULL
@@ -67,10 +71,19 @@ def _encode_records(records: list[Any]) -> tuple[bytes, int]:
         else:
             value_length = table[len(value)] if len(value) < end else encode_varint(len(value))
         rest = _encode_headers(headers) if headers else b"\0"
-        size = 1 + len(stamp) + len(offset) + len(key_length) + len(key)
+        size = len(stamp) + len(offset) + len(key_length) + len(key)
         size += len(value_length) + len(value) + len(rest)
-        length: bytes = table[size] if size < end else encode_varint(size)
-        pieces.extend([length, b"\0", stamp, offset, key_length, key, value_length, value, rest])
+
+        # Compiled, these calls take less time than a list for `extend`.
+        pieces.append(table[size] if size < end else encode_varint(size))
+        pieces.append(stamp)
+        pieces.append(offset)
+        pieces.append(key_length)
+        if key:
+            pieces.append(key)
+        pieces.append(value_length)
+        pieces.append(value)
+        pieces.append(rest)
     return b"".join(pieces), max_timestamp
 
 

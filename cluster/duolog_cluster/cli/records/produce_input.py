@@ -82,6 +82,11 @@ class InputReader:
         self._first_line = b""
         self._has_decoded = False
 
+    @property
+    def is_cheap(self) -> bool:
+        """Whether reading the input again takes less time than keeping its records in memory."""
+        return not (self._form.is_json or self._form.separator or self._serde)
+
     def place_of(self, label: int) -> str:
         """Return FILE:NUMBER for a record."""
         file_index, number = divmod(label, _LINES_PER_FILE)
@@ -125,10 +130,13 @@ class InputReader:
         keys = [form.key] * count
         values: list[Any] = contents
         if form.separator:
-            parts = list(map(bytes.partition, contents, repeat(form.separator)))
-            keys = [head if has_key else form.key for head, has_key, _ in parts]
-            values = [tail if has_key else head for head, has_key, tail in parts]
-            self._without_key_count += keys.count(None)
+            parts = map(bytes.partition, contents, repeat(form.separator))
+            heads, separators, tails = zip(*parts, strict=True)
+            keys, values = list(heads), list(tails)
+            for at in () if all(separators) else range(count):
+                if not separators[at]:
+                    keys[at], values[at] = form.key, heads[at]
+                    self._without_key_count += form.key is None
 
         return RecordColumns(
             labels=labels,
