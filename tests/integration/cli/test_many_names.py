@@ -113,3 +113,16 @@ async def test_produce_names_the_refused_line_in_the_middle_of_a_batch(duolog):
     assert f"1 of 28 records was not acknowledged: {second}:7: " in errors
     assert "(27 records were stored)" in errors
     assert (await duolog("consume", "t", "-e")).split() == [*"a" * 20, *"b" * 6, "c"]
+
+
+async def test_a_file_that_is_read_twice_is_checked_and_sent_exactly(duolog, monkeypatch):
+    monkeypatch.setattr("duolog_cluster.cli.records.produce._KEPT_CHEAP_BYTES", 0)
+    monkeypatch.setattr("duolog_cluster.cli.common.text_input.CHUNK_BYTES", 50)
+    await duolog("topic", "create", "t", "-c", "cleanup.policy=compact")
+    lines = "".join(f"k{number}|v|{number}\r\n" for number in range(40))
+
+    refused = await duolog.fails("produce", "t", "-K|", given=f"{lines}no key\n".encode())
+    assert "Nothing was changed" in refused
+    await duolog("produce", "t", "-K|", given=lines.encode())
+    stored = await duolog("consume", "t", "-e", "-f", r"%k=%s\n")
+    assert stored == "".join(f"k{number}=v|{number}\n" for number in range(40))

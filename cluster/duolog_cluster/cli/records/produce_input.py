@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import compress, repeat
+from itertools import chain, compress, repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from duolog import Error
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from duolog_registry.serde import Serde
 
 RAISE_LIMIT: Final = "; use --max-bytes to raise the limit"
+_SHORT_BYTES: Final = 8 * 1024
+"""No limit of a request is so low that the separator of such a line could decide the check."""
 _LINES_PER_FILE: Final = 1 << 48
 """The label of a record is its line's number, plus this for each earlier file."""
 
@@ -81,11 +83,16 @@ class InputReader:
         """The first line that is not UTF-8."""
         self._first_line = b""
         self._has_decoded = False
+        self._is_outline = False
 
     @property
     def is_cheap(self) -> bool:
         """Whether reading the input again takes less time than keeping its records in memory."""
-        return not (self._form.is_json or self._form.separator or self._serde)
+        return not (self._form.is_json or self._serde)
+
+    def outline_only(self) -> None:
+        """From now on, the records are only for a check: short lines need not be split."""
+        self._is_outline = self.is_cheap
 
     def place_of(self, label: int) -> str:
         """Return FILE:NUMBER for a record."""
@@ -129,13 +136,15 @@ class InputReader:
 
         keys = [form.key] * count
         values: list[Any] = contents
-        if form.separator:
-            parts = map(bytes.partition, contents, repeat(form.separator))
-            heads, separators, tails = zip(*parts, strict=True)
-            keys, values = list(heads), list(tails)
+        if form.separator and self._is_outline and _are_short_and_keyed(contents, form.separator):
+            keys = [b""] * count
+        elif form.separator:
+            triples = map(bytes.partition, contents, repeat(form.separator))
+            parts: list[Any] = list(chain.from_iterable(triples))
+            keys, separators, values = parts[::3], parts[1::3], parts[2::3]
             for at in () if all(separators) else range(count):
                 if not separators[at]:
-                    keys[at], values[at] = form.key, heads[at]
+                    keys[at], values[at] = form.key, keys[at]
                     self._without_key_count += form.key is None
 
         return RecordColumns(
@@ -242,6 +251,11 @@ def _script_records(labels: list[int], lines: Lines, parse: Callable[[Line], Ent
         records.partitions.append(entry.partition)
         records.timestamps.append(entry.timestamp_ms)
     return records, None
+
+
+def _are_short_and_keyed(lines: list[bytes], separator: bytes) -> bool:
+    is_keyed = min(map(bytes.find, lines, repeat(separator))) >= 0
+    return is_keyed and max(map(len, lines)) <= _SHORT_BYTES
 
 
 def _selected(records: RecordColumns, selectors: list[Any]) -> RecordColumns:
