@@ -49,6 +49,7 @@ A = TypeVar("A")
 B = TypeVar("B")
 C = TypeVar("C")
 
+_MAX_FILE_CHARS: Final = 4 << 20
 BYTE_UNITS: Final = {
     "gib": 1024**3, "mib": 1024**2, "kib": 1024, "gb": 10**9, "mb": 10**6, "kb": 10**3, "b": 1,
 }  # fmt: skip
@@ -600,7 +601,10 @@ def _from_file(
 
 def _read_text(path: str) -> str:
     with open(path, encoding="utf-8-sig") as file:
-        return file.read()
+        text = file.read(_MAX_FILE_CHARS + 1)
+    if len(text) > _MAX_FILE_CHARS:
+        raise OSError(f"it has more than {_MAX_FILE_CHARS:,} characters")
+    return text
 
 
 def _unknown(name: str, value: object, source: str, known: list[str]) -> ConfigError:

@@ -126,3 +126,10 @@ async def test_a_file_that_is_read_twice_is_checked_and_sent_exactly(duolog, mon
     await duolog("produce", "t", "-K|", given=lines.encode())
     stored = await duolog("consume", "t", "-e", "-f", r"%k=%s\n")
     assert stored == "".join(f"k{number}=v|{number}\n" for number in range(40))
+
+
+async def test_a_transaction_of_znodes_has_a_size_limit(duolog, monkeypatch):
+    monkeypatch.setattr("duolog_cluster.cli.zk.verbs._MAX_MULTI_BYTES", 20)
+    refused = await duolog.fails("zk", "multi", given=b"create /a\ncreate /b\ncreate /c\n")
+    assert "stdin has more than 20 bytes" in refused
+    await duolog("zk", "multi", given=b"create /a\ncreate /b\n")

@@ -310,3 +310,9 @@ def test_a_file_with_a_byte_order_mark(tmp_path: Path) -> None:
     path.write_bytes('rack = "Zoë"\r\n'.encode("utf-8-sig"))
     (settings,) = load_config((ServerSettings,), ["--config", str(path)], {}, "ZKSERVER_")
     assert settings.rack == "Zoë"
+
+
+def test_a_huge_file_is_not_read_to_its_end(tmp_path: Path) -> None:
+    (path := tmp_path / "huge.toml").write_text("#" * (4 << 20) + "\n")
+    with pytest.raises(ConfigError, match="more than 4,194,304 characters"):
+        load_config(CLASSES, ["--config", str(path)], {}, "ZKSERVER_")
