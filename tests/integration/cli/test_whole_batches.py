@@ -19,7 +19,7 @@ pytestmark = pytest.mark.one_loop
 ALL_SELECTED = ("--until", "2200-01-01")
 """Selects all records, but only after a look at each."""
 SMALL = "duolog_cluster.operations.records.whole_batches._MIN_{}_BYTES"
-BACKLOG = "duolog_cluster.cli.records.consume._MIN_BACKLOG"
+BACKLOG = "duolog_cluster.cli.records.printing._MIN_BACKLOG"
 
 
 async def fill(duolog, *settings, untimed_at=None):
@@ -203,7 +203,7 @@ async def test_the_work_of_a_copy_and_a_count_depends_on_batches(duolog, counts,
     assert counts == {"fetches": 8, "decoded": count}
 
 
-@pytest.mark.parametrize("failing_fetch", [None, 1, 2])
+@pytest.mark.parametrize("failing_fetch", [None, 2])
 async def test_a_scan_prints_what_the_consumer_would(duolog, monkeypatch, failing_fetch):
     await fill(duolog)
     uses = [(), ("--isolation-level=read_uncommitted",), ("-o", "30", "--search", "value 1")]

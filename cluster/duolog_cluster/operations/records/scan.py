@@ -26,7 +26,7 @@ from duolog.arguments import exact_ms
 from duolog_protocol.batches.record_decoding import Record
 
 from .selection import Matches, Selection
-from .tables import GROUP_RECORDS, RecordTable
+from .tables import GROUP_RECORDS, OBJECT_BYTES, RecordTable
 from .texts import Found
 from .windows import Batch, Unread, Window, WindowReader
 
@@ -66,6 +66,7 @@ class _Cursor:
         self._table = RecordTable.of(())
         """Decoded records, in the direction of the scan."""
         self._examined_count = 0
+        self._is_compressed = False
         self._decoded_bytes = 0
         self._matches: deque[tuple[int, Matches, int]] = deque()
         """Those that were not yet taken: the time by which each sorts, its group, and its place."""
@@ -93,14 +94,18 @@ class _Cursor:
     def memory_bytes(self) -> int:
         """Estimate the memory that a cursor keeps in use."""
         if not self._decoded_bytes:
-            groups = [self._matches[0][1].table] if self._matches else []
-            self._decoded_bytes = sum(each.memory_bytes() for each in (self._table, *groups))
+            self._decoded_bytes = self._matches[0][1].table.memory_bytes() if self._matches else 0
+            if self._is_compressed:
+                self._decoded_bytes += self._table.memory_bytes()
+            elif self._table.size:  # it has no more data than the window
+                self._decoded_bytes += self._table.size * OBJECT_BYTES + self.window.size_bytes
         return self.window.size_bytes + self._decoded_bytes
 
     def load(self, window: Window) -> None:
         """Continue with a window."""
         assert not (self.has_match or self.has_unexamined), self.unread
         self.window = window
+        self._is_compressed = any(batch.header.codec for batch in window.batches)
         self.may_change = any(batch.transaction == "unstable" for batch in window.batches)
 
     async def examine(self, reader: WindowReader, selection: Selection, count: int) -> int:

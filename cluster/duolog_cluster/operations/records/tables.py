@@ -17,7 +17,7 @@ from duolog_protocol.batches.record_decoding import Headers, Record, tuples_of
 K = TypeVar("K")
 V = TypeVar("V")
 GROUP_RECORDS: Final = 2000
-_OBJECT_BYTES: Final = 200
+OBJECT_BYTES: Final = 200
 """Estimate for the objects of a record or a header, without their data."""
 
 
@@ -91,7 +91,7 @@ class RecordTable(NamedTuple):
         """Estimate the memory that the records need."""
         headers = self.encoded_headers() or chain(*header_columns(self.headers()))
         parts: Iterable[Any] = chain(self.keys, self.values, headers)
-        return _OBJECT_BYTES * self.size + sum(map(len, filter(None, parts)))
+        return OBJECT_BYTES * self.size + sum(map(len, filter(None, parts)))
 
 
 def _decoded(headers: Headers | bytes) -> Headers:
@@ -111,7 +111,7 @@ def once_each(convert: Callable[[K], V], column: Sequence[K]) -> Iterable[V]:
 
 def memory_bytes(record: Record) -> int:
     """Estimate the memory that a decoded record needs."""
-    size = _OBJECT_BYTES + len(record.key or b"") + len(record.value or b"")
+    size = OBJECT_BYTES + len(record.key or b"") + len(record.value or b"")
     for name, value in record.headers:
-        size += _OBJECT_BYTES + len(name) + len(value or b"")
+        size += OBJECT_BYTES + len(name) + len(value or b"")
     return size

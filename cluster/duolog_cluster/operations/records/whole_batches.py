@@ -29,7 +29,7 @@ from .copy_routes import TopicFacts
 from .tables import RecordTable
 from .windows import Batch
 
-_MIN_PLAIN_BYTES: Final = 256 << 10
+_MIN_PLAIN_BYTES: Final = 64 << 10
 _MIN_COMPRESSED_BYTES: Final = 4 << 10
 """Smaller batches are joined, because a request for each would cost more."""
 _JOINED_BYTES: Final = 1 << 20
@@ -66,7 +66,8 @@ def _has_producers_form(batch: Batch) -> bool:
 
 
 def _stored_records(batch: Batch) -> bytes:
-    return batch.data[batch.position + HEADER_BYTES : batch.position + batch.header.size_bytes]
+    start = batch.position
+    return bytes(batch.data[start + HEADER_BYTES : start + batch.header.size_bytes])
 
 
 def _plain_records(batch: Batch) -> bytes:

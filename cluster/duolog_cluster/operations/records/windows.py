@@ -23,6 +23,7 @@ from duolog_protocol.batches.batch_headers import (
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Columns, decode_columns
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
+from duolog_protocol.checksums import Buffer
 from duolog_runtime.heap import reuse_large_buffers
 
 from .batches import batches_of
@@ -31,6 +32,8 @@ from .tables import RecordTable
 WINDOW_BYTES: Final = 2 << 20
 _WINDOWS_AHEAD: Final = 4
 """Number of partitions for which a long read has a fetch in flight."""
+_BATCHES_PER_TURN: Final = 500
+"""Number of headers after which other tasks get a turn."""
 _TABLE_RECORDS: Final = 4000
 _TABLE_BYTES: Final = 4 << 20
 _CODEC_NAMES: Final = {codec.value: codec.name.lower() for codec in Codec}
@@ -53,7 +56,7 @@ class Batch(NamedTuple):
     """A stored batch whose checksum is correct, and the wanted part of its offsets."""
 
     tp: TopicPartition
-    data: bytes
+    data: Buffer
     position: int
     header: BatchHeader
     start: int
@@ -93,11 +96,15 @@ class Window:
         """Size of the batches that remain."""
         return sum(batch.header.size_bytes for batch in self.batches)
 
-    def extend(self, fetched: FetchPartitionResponse, lowest: int, *, is_stable: bool) -> None:
+    async def extend(
+        self, fetched: FetchPartitionResponse, lowest: int, *, is_stable: bool
+    ) -> None:
         """Add the next batches. The first one can move the start back, as far as `lowest`."""
-        data, tp = bytes(fetched.records), TopicPartition(fetched.topic, fetched.partition)
+        data, tp = fetched.records, TopicPartition(fetched.topic, fetched.partition)
         self.size_bytes += len(data)
-        for at, header, is_aborted in batches_of(fetched):
+        for count, (at, header, is_aborted) in enumerate(batches_of(fetched), 1):
+            if not count % _BATCHES_PER_TURN:
+                await asyncio.sleep(0)
             if self.end >= self.wanted_end:
                 return
             start = header.base_offset
@@ -215,7 +222,7 @@ class WindowReader:
             fetched = await self._brokers.fetch(
                 {tp: window.end}, partition_bytes=max_bytes, committed=is_stable
             )
-            await asyncio.to_thread(window.extend, fetched[tp], lowest, is_stable=is_stable)
+            await window.extend(fetched[tp], lowest, is_stable=is_stable)
             if window.end == window.wanted_end or window.end < fetched[tp].last_stable_offset:
                 break
         if window.end == window.start:  # compaction has removed the rest
