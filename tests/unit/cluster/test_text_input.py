@@ -104,3 +104,9 @@ def test_a_long_line_is_not_copied_for_each_part() -> None:
         tracemalloc.stop()
     assert peak_bytes < 100_000
     assert [len(line.data) for line in reader.feed(b"\nb\n")] == [4_002_000, 1]
+
+
+@pytest.mark.parametrize("size", [700, 100_000])
+def test_long_and_short_lines_can_alternate(size: int) -> None:
+    lines = [b"x" * length for length in (3000, 0, 1, 999, 0, 0, 5000, 1000, 2)]
+    assert lines_of(b"\n".join(lines), size) == lines

@@ -112,7 +112,6 @@ class InputReader:
                 self._files.append(lines.file)
             base = (len(self._files) - 1) * _LINES_PER_FILE
             labels = list(range(base + lines.numbers.start, base + lines.numbers.stop))
-            joined = b"\n".join(lines.contents)
 
             failure = None
             if form.is_json:
@@ -120,13 +119,13 @@ class InputReader:
             elif form.entry_of_line:
                 records, failure = _script_records(labels, lines, form.entry_of_line)
             else:
-                if form.delimiter is None:
-                    self._look_for_mistakes(lines, joined)
+                if form.delimiter is None and not self._is_outline:
+                    self._look_for_mistakes(lines)
                 records = self._plain_records(labels, lines.contents)
                 if self._serde is not None:
                     records, failure = await self._encoded(self._serde, records)
 
-            yield Chunk(records, len(joined) + 1)
+            yield Chunk(records, len(lines) + sum(map(len, lines.contents)))
             if failure is not None:
                 raise Error(f"{self.place_of(failure.label)}: {failure.error}") from failure.error
 
@@ -156,10 +155,10 @@ class InputReader:
             timestamps=[None] * count,
         )
 
-    def _look_for_mistakes(self, lines: Lines, joined: bytes) -> None:
+    def _look_for_mistakes(self, lines: Lines) -> None:
         if not self._count:
             self._first_line = lines.contents[0]
-        if self._first_binary is None and not _is_text(joined):
+        if self._first_binary is None and not _is_text(b"\n".join(lines.contents)):
             self._first_binary = next(line for line in lines if not _is_text(line.data))
 
     async def _encoded(self, serde: Serde, records: RecordColumns) -> _Outcome:
