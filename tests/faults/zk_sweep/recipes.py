@@ -10,7 +10,7 @@ from functools import partial
 
 import duolog
 from duolog import LockTimeoutError, NodeExistsError, NoNodeError, TransportError
-from duolog_cluster.operations.znode_copy import copy_subtree
+from duolog_cluster.operations.znode_copy import SubtreeCopy, list_source
 
 from .injection import TIMEOUT_SECONDS
 from .recipe_stage import CONNECTION_ERRORS
@@ -311,7 +311,11 @@ async def copy(stage):
 
     async def run(*, overwrite):
         zk = stage.victim
-        await copy_subtree(zk, "/old", zk, "/new", None, overwrite=overwrite, on_kept=kept.append)
+        copying = SubtreeCopy(zk, "/old", zk, "/new", None, overwrite=overwrite)
+        try:
+            await copying.run(await list_source(zk, "/old"))
+        finally:
+            kept.extend(copying.kept)
 
     kept, rival = [], stage.rival
     read_only = (duolog.make_acl("world", "anyone", read=True, admin=True),)
