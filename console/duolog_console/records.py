@@ -11,7 +11,7 @@ from aiohttp import web
 
 from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
-from duolog_cluster.operations.records.scan import Query, Scan
+from duolog_cluster.operations.records.scan import LEFTOVER_SECONDS, Query, Scan
 from duolog_cluster.operations.records.selection import Selection, View
 from duolog_cluster.operations.records.texts import Found
 from duolog_cluster.operations.records.windows import Unread
@@ -157,6 +157,7 @@ async def _scan(call: Call) -> Any:
     selection = Selection(call.schemas.serde, call.child, await view_of(call, _PREVIEW_LENGTH))
     owner = call.monitor, topic.topic_id  # each visitor has a monitor of its own
     found, unread = await Scan(call.brokers, selection, query).step(unread, call.leftovers, owner)
+    asyncio.get_running_loop().call_later(LEFTOVER_SECONDS + 1, call.leftovers.trim)
     rows = await asyncio.to_thread(list, (_preview(each, selection.view) for each in found))
     return {"rows": rows, "unread": rows_of(unread), "notes": list(selection.notes)}
 

@@ -32,6 +32,7 @@ from .windows import Batch, Unread, Window, WindowReader
 
 PARTITIONS_PER_STEP: Final = 32
 _STEP_BYTES: Final = 4 << 20
+_STEP_MEMORY_BYTES: Final = 64 << 20
 _STEP_RECORDS: Final = 50_000
 """Number of examined records after which a step ends."""
 _FIRST_SEARCH_SPAN: Final = 1000
@@ -40,7 +41,7 @@ _FIRST_WIDE_SPAN: Final = 4
 _MAX_TIME_MS: Final = 2**53
 """Later timestamps sort as this one, because a browser would round them."""
 _LEFTOVER_BYTES: Final = 96 << 20
-_LEFTOVER_SECONDS: Final = 60
+LEFTOVER_SECONDS: Final = 60
 
 
 class Query(NamedTuple):
@@ -66,7 +67,6 @@ class _Cursor:
         self._table = RecordTable.of(())
         """Decoded records, in the direction of the scan."""
         self._examined_count = 0
-        self._is_compressed = False
         self._decoded_bytes = 0
         self._matches: deque[tuple[int, Matches, int]] = deque()
         """Those that were not yet taken: the time by which each sorts, its group, and its place."""
@@ -93,19 +93,12 @@ class _Cursor:
 
     def memory_bytes(self) -> int:
         """Estimate the memory that a cursor keeps in use."""
-        if not self._decoded_bytes:
-            self._decoded_bytes = self._matches[0][1].table.memory_bytes() if self._matches else 0
-            if self._is_compressed:
-                self._decoded_bytes += self._table.memory_bytes()
-            elif self._table.size:  # it has no more data than the window
-                self._decoded_bytes += self._table.size * OBJECT_BYTES + self.window.size_bytes
         return self.window.size_bytes + self._decoded_bytes
 
     def load(self, window: Window) -> None:
         """Continue with a window."""
         assert not (self.has_match or self.has_unexamined), self.unread
         self.window = window
-        self._is_compressed = any(batch.header.codec for batch in window.batches)
         self.may_change = any(batch.transaction == "unstable" for batch in window.batches)
 
     async def examine(self, reader: WindowReader, selection: Selection, count: int) -> int:
@@ -116,17 +109,14 @@ class _Cursor:
         assert not self.has_match, self.unread
         is_backward, window = self._sign < 0, self.window
         if self._examined_count == self._table.size and window.batches:
-            self._table = await asyncio.to_thread(
-                reader.decode, window.batches, is_backward=is_backward
-            )
-            self._examined_count = 0
+            await asyncio.to_thread(self._decode, reader)
         group = self._table.sliced(self._examined_count, self._examined_count + count)
         self._examined_count += group.size
+        matches = await selection.of(group)
         if self._examined_count == self._table.size:
             self._table, self._examined_count = RecordTable.of(()), 0
-        self._decoded_bytes = 0
+            self._decoded_bytes = matches.table.memory_bytes()
 
-        matches = await selection.of(group)
         time_ms, passed = self.unread.next_ms, 0
         for at, place in enumerate(matches.places):
             time_ms = self._latest(time_ms, group.timestamps[passed : place + 1])
@@ -145,6 +135,16 @@ class _Cursor:
         self._after_matches = offset, time_ms
         self._advance()
         return group.size
+
+    def _decode(self, reader: WindowReader) -> None:
+        window = self.window
+        is_compressed = any(batch.header.codec for batch in window.batches)
+        self._table = table = reader.decode(window.batches, is_backward=self._sign < 0)
+        self._examined_count = 0
+        if is_compressed:
+            self._decoded_bytes = table.memory_bytes()
+        else:  # it has no more data than the window, so adding up its sizes isn't worth the time
+            self._decoded_bytes = table.size * OBJECT_BYTES + window.size_bytes
 
     def _latest(self, time_ms: int | None, timestamps: Sequence[int]) -> int:
         latest = min if self._sign < 0 else max
@@ -185,7 +185,7 @@ class Leftovers:
             return
         key, size_bytes = _key_of(scan_key, cursor.unread), cursor.memory_bytes()
         self._remove(key)
-        self._cursors[key] = cursor, size_bytes, time.monotonic() + _LEFTOVER_SECONDS
+        self._cursors[key] = cursor, size_bytes, time.monotonic() + LEFTOVER_SECONDS
         self._size_bytes += size_bytes
         self.trim()
 
@@ -247,16 +247,20 @@ class Scan:
         # Without a search, the first record that a step doesn't need marks its position.
         group_size = GROUP_RECORDS if selection.is_selective else query.limit + 1
         records_left = _STEP_RECORDS
+        held_bytes: dict[int, int] = {}
         taken: list[tuple[Matches, int]] = []
         while heap and len(taken) < query.limit:
             cursor = heap[0]
             if cursor.has_match:
                 taken.append(cursor.take())
-            elif records_left > 0 and (cursor.has_unexamined or reads_left):
+            elif records_left <= 0 or sum(held_bytes.values()) > _STEP_MEMORY_BYTES:
+                break
+            elif cursor.has_unexamined or reads_left:
                 if not cursor.has_unexamined:
                     reads_left -= 1
                     cursor.load(await self._window(cursor.unread, read_bytes))
                 records_left -= await cursor.examine(self.reader, selection, group_size)
+                held_bytes[cursor.unread.partition] = cursor.memory_bytes()
             else:
                 break  # the next record may be in this partition, so the others must wait
             if cursor.unread.start < cursor.unread.end:
