@@ -165,6 +165,9 @@ class Disks:
         stage = self._stage
         if self._has_failed_call(member) and event in FAILED_CALL_EVENTS:
             return True
+        if self._has_failed_call(member) and event.endswith("_load_failed"):
+            # The coordinator reads again after a failed call. Damage needs another explanation.
+            return self.has_flipped or str(values["error"]).startswith("[Errno ")
         if event == "truncation_refused":
             ledgers = stage.observer.history_of((values["topic"], values["partition"]))
             if not any(each.is_void for each in ledgers):
