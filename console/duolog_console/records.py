@@ -155,7 +155,7 @@ async def _scan(call: Call) -> Any:
     )
     unread = unread_of(call)
     selection = Selection(call.schemas.serde, call.child, await view_of(call, _PREVIEW_LENGTH))
-    owner = call.monitor, topic.topic_id  # each visitor has a monitor of its own
+    owner = call.monitor  # each visitor has a monitor of its own
     found, unread = await Scan(call.brokers, selection, query).step(unread, call.leftovers, owner)
     asyncio.get_running_loop().call_later(LEFTOVER_SECONDS + 1, call.leftovers.trim)
     rows = await asyncio.to_thread(list, (_preview(each, selection.view) for each in found))

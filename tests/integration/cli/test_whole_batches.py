@@ -8,8 +8,9 @@ from functools import partial
 
 import pytest
 
-from duolog import Error, Producer
+from duolog import Admin, Error, Producer
 from duolog.admin.batches import Brokers
+from duolog_cluster.cli.records.printing import Printer
 from duolog_cluster.operations.records import copying, windows
 from duolog_cluster.operations.records.copy_routes import CopyOptions
 from duolog_protocol.batches.batch_headers import iter_headers
@@ -226,3 +227,31 @@ async def test_a_scan_prints_what_the_consumer_would(duolog, monkeypatch, failin
         assert sorted((await duolog(*command)).splitlines()) == lines
         assert left[0] <= 0 and (failing_fetch or left[0])
     assert len((await duolog("consume", "t", "-c", "70", "-f", "%o ")).split()) == 70
+
+
+@pytest.mark.parametrize("window_bytes", [100, 1 << 20])
+async def test_a_topic_that_is_recreated_during_its_backlog_is_read_from_its_start(
+    duolog, monkeypatch, window_bytes
+):
+    async def create(prefix):
+        async with Admin(**settings) as admin, Producer(**settings) as producer:
+            if prefix == b"new":
+                await admin.delete_topics("t")
+            await admin.create_topics("t")
+            for n in range(6):
+                await producer.send_and_wait("t", b"%s%d" % (prefix, n) + b" " * 50)
+
+    async def slow(printer, table):
+        await print_table(printer, table)
+        if pending:
+            await create(pending.pop())
+
+    settings, print_table, pending = duolog.cluster.client_settings(), Printer.print, [b"new"]
+    await create(b"old")
+    monkeypatch.setattr(BACKLOG, 1)
+    monkeypatch.setattr(windows, "WINDOW_BYTES", window_bytes)
+    monkeypatch.setattr(windows, "_CONFIRMED_SECONDS", 0)
+    monkeypatch.setattr(Printer, "print", slow)
+    printed = (await duolog("consume", "t", "-e")).split()
+    assert printed[0] == "old0"
+    assert [word for word in printed if "new" in word] == [f"new{n}" for n in range(6)]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import Final
 
@@ -69,30 +69,34 @@ class Printer:
 
 
 async def _backlog(
-    consumer: Consumer, admin: Brokers, ranges: Mapping[TopicPartition, range], is_committed: bool
+    consumer: Consumer, reader: WindowReader, unread: list[Unread]
 ) -> AsyncGenerator[RecordTable]:
-    """Yield stored records, and move the consumer past them. Ends at the first problem.
+    """Yield a topic's stored records, and move the consumer past them. Ends at the first problem.
 
     The consumer then decides whether to wait, to go on elsewhere, or to fail.
     """
-    for topic in dict.fromkeys(tp.topic for tp in ranges):
-        unread = [Unread(n, x.start, x.stop, 0) for (name, n), x in ranges.items() if name == topic]
-        reader = WindowReader(admin, topic, {}, is_committed_only=is_committed)
-        async with aclosing(reader.windows(unread)) as windows:
-            while True:
-                try:
-                    async with asyncio.timeout(_BACKLOG_SECONDS):
-                        window = await anext(windows, None)
-                except (Error, TimeoutError):
+    async with aclosing(reader.windows(unread)) as windows:
+        while True:
+            try:
+                async with asyncio.timeout(_BACKLOG_SECONDS):
+                    window = await anext(windows, None)
+            except (Error, TimeoutError):
+                return
+            if window is None:
+                return
+            while window.batches:
+                tp, table = window.batches[0].tp, reader.decode(window.batches)
+                if reader.has_skipped:
                     return
-                if window is None:
-                    break
-                while window.batches:
-                    tp, table = window.batches[0].tp, reader.decode(window.batches)
-                    if reader.has_skipped:
-                        return
-                    yield table
-                    consumer.seek(tp, window.batches[0].start if window.batches else window.end)
+                yield table
+                consumer.seek(tp, window.batches[0].start if window.batches else window.end)
+
+
+async def _is_replaced(reader: WindowReader) -> bool:
+    """Return whether the offsets that a reader has reached belong to a deleted topic."""
+    with suppress(Error):
+        return bool(reader.topic_id) and await reader.current_topic_id() != reader.topic_id
+    return False
 
 
 async def _ranges(
@@ -122,14 +126,21 @@ async def print_backlog(
     if sum(map(len, ranges.values())) < _MIN_BACKLOG:
         return
     client = Brokers(**connection.client_arguments)
-    async with (
-        connected(client, connection.bootstrap_servers) as admin,
-        aclosing(_backlog(consumer, admin, ranges, is_committed)) as tables,
-    ):
-        async for table in tables:
-            await printer.print(table)
-            if printer.is_done:
-                return
+    readers: dict[str, WindowReader] = {}
+    async with connected(client, connection.bootstrap_servers) as admin:
+        for topic in dict.fromkeys(tp.topic for tp in ranges):
+            reader = readers[topic] = WindowReader(admin, topic, {}, is_committed_only=is_committed)
+            unread = [Unread(n, x.start, x.stop, 0) for (t, n), x in ranges.items() if t == topic]
+            async with aclosing(_backlog(consumer, reader, unread)) as tables:
+                async for table in tables:
+                    await printer.print(table)
+                    if printer.is_done:
+                        return
+
+        # A slow reader of the output can make this take long.
+        for topic, reader in readers.items():
+            if await _is_replaced(reader):
+                await consumer.seek_to_beginning([tp for tp in ranges if tp.topic == topic])
 
 
 async def print_rest(

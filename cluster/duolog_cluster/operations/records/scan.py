@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 from duolog import TopicPartition
 from duolog.admin.batches import Brokers
 from duolog.arguments import exact_ms
+from duolog.values import OffsetSpec
 from duolog_protocol.batches.record_decoding import Record
 
 from .selection import Matches, Selection
@@ -72,6 +73,7 @@ class _Cursor:
         """Those that were not yet taken: the time by which each sorts, its group, and its place."""
         self._after_matches: tuple[int, int | None] = (0, None)
         """The near end of the range, and its `next_ms`, once all matches are taken."""
+        self.topic_id = ""
         self.may_change = False
         """Whether the window has records of an open transaction."""
 
@@ -95,10 +97,10 @@ class _Cursor:
         """Estimate the memory that a cursor keeps in use."""
         return self.window.size_bytes + self._decoded_bytes
 
-    def load(self, window: Window) -> None:
+    def load(self, window: Window, topic_id: str) -> None:
         """Continue with a window."""
         assert not (self.has_match or self.has_unexamined), self.unread
-        self.window = window
+        self.window, self.topic_id = window, topic_id
         self.may_change = any(batch.transaction == "unstable" for batch in window.batches)
 
     async def examine(self, reader: WindowReader, selection: Selection, count: int) -> int:
@@ -230,13 +232,14 @@ class Scan:
     ) -> tuple[list[Found], list[Unread]]:
         """Return the next matches in the order of the scan, and what is left. Raises Error.
 
-        `owner` must differ for each user, and for each topic that has had this name.
+        `owner` must differ for each user.
         """
         query, selection = self._query, self._selection
         scan_key = owner, query._replace(limit=0), selection.view
+        kept = [leftovers.take(scan_key, each) for each in unread] if leftovers else []
+        valid = await self._still_stored([cursor for cursor in kept if cursor is not None])
         heap = sorted(
-            (leftovers and leftovers.take(scan_key, each))
-            or _Cursor(each, is_backward=query.is_backward)
+            valid.get(each.partition) or _Cursor(each, is_backward=query.is_backward)
             for each in unread
         )
         reads_left = min(len(heap), PARTITIONS_PER_STEP)
@@ -258,7 +261,8 @@ class Scan:
             elif cursor.has_unexamined or reads_left:
                 if not cursor.has_unexamined:
                     reads_left -= 1
-                    cursor.load(await self._window(cursor.unread, read_bytes))
+                    window = await self._window(cursor.unread, read_bytes)
+                    cursor.load(window, self.reader.topic_id)
                 records_left -= await cursor.examine(self.reader, selection, group_size)
                 held_bytes[cursor.unread.partition] = cursor.memory_bytes()
             else:
@@ -273,6 +277,23 @@ class Scan:
             for cursor in heap:
                 leftovers.keep(scan_key, cursor)
         return rows, [each for each in unread if each.start < each.end]
+
+    async def _still_stored(self, cursors: list[_Cursor]) -> dict[int, _Cursor]:
+        """Return those leftovers by partition whose records were not deleted. Raises Error."""
+        if not cursors:
+            return {}
+        topic_id = await self.reader.current_topic_id()
+        by_name = {
+            TopicPartition(self._query.topic, cursor.unread.partition): cursor
+            for cursor in cursors
+            if cursor.topic_id == topic_id
+        }
+        starts = await self._brokers.list_offsets(dict.fromkeys(by_name, OffsetSpec.EARLIEST))
+        return {
+            tp.partition: cursor
+            for tp, cursor in by_name.items()
+            if starts[tp].offset <= cursor.window.start
+        }
 
     async def everything(self, unread: list[Unread]) -> AsyncGenerator[Matches]:
         """Yield all matches in groups, partition by partition, and update `unread`.

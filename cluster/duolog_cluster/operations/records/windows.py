@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
@@ -11,7 +13,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from duolog import Error, OffsetOutOfRangeError, TopicPartition
-from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
+from duolog.admin.batches import MAX_BATCH_BYTES, TIMEOUT_MS, Brokers
 from duolog.values import OffsetSpec
 from duolog_protocol.batches.batch_headers import (
     CONTROL_BIT,
@@ -30,6 +32,8 @@ from .batches import batches_of
 from .tables import RecordTable
 
 WINDOW_BYTES: Final = 2 << 20
+_CONFIRMED_SECONDS: Final = 0.2
+"""Time for which a topic's id is trusted. Recreating and refilling a topic takes longer."""
 _WINDOWS_AHEAD: Final = 4
 """Number of partitions for which a long read has a fetch in flight."""
 _BATCHES_PER_TURN: Final = 500
@@ -150,6 +154,26 @@ class WindowReader:
         """Whether records of the ranges were left out as damaged, deleted or not yet stable."""
         self.codecs: Counter[str] = Counter()
         """Number of the batches that were read, by the name of their codec."""
+        self.topic_id = ""
+        """That of the first window. A fetch names no id, so it could reach a recreated topic."""
+        self._confirmed_s = -math.inf
+        self._confirming = asyncio.Lock()
+
+    async def current_topic_id(self) -> str:
+        """Ask for the id that the topic has now; empty if it is deleted. Raises Error."""
+        cluster = self._brokers.cluster
+        await cluster.until_fetched((self._topic,), timeout_ms=TIMEOUT_MS)
+        return cluster.metadata.id_of(self._topic)
+
+    async def _confirm_topic(self) -> None:
+        async with self._confirming:  # several windows are read at once
+            if time.monotonic() - self._confirmed_s < _CONFIRMED_SECONDS:
+                return
+            topic_id = await self.current_topic_id()
+            self.topic_id = self.topic_id or topic_id
+            if topic_id not in ("", self.topic_id):
+                raise Error(f"topic {self._topic!r} was deleted and created again during the read")
+            self._confirmed_s = time.monotonic()
 
     def start_over(self) -> None:
         """Begin the account of another reading of the same ranges."""
@@ -225,6 +249,7 @@ class WindowReader:
             await window.extend(fetched[tp], lowest, is_stable=is_stable)
             if window.end == window.wanted_end or window.end < fetched[tp].last_stable_offset:
                 break
+        await self._confirm_topic()
         if window.end == window.start:  # compaction has removed the rest
             window.is_beyond_end = fetched[tp].high_watermark < window.wanted_end
             window.end = window.wanted_end
