@@ -32,7 +32,7 @@ def parse_address(text: str, default_port: int = 0) -> tuple[str, int]:
     host, port = split_address(text)
     port = port or str(default_port)
     is_port = port.isdecimal() and len(port) <= 5 and 0 < int(port) < 65_536
-    is_host = host and ("::" in host or host.count(":") in (0, 7))
+    is_host = host and ("::" in host or host.count(":") in (0, 6, 7))
     lacks_port = text.strip().endswith(":") and not host.endswith("::")
     if lacks_port or not is_port or not is_host:
         raise ValueError(f"{text.strip()!r} is not of the form host:port")

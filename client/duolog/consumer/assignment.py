@@ -61,8 +61,8 @@ class Assignment:
             self.subscription.is_resolved = False
             self.states.clear()
 
-    def forget_topics(self, topics: Iterable[str]) -> None:
-        """Drop what is known of topics that the consumer no longer reads."""
+    def forget_deleted(self, topics: Iterable[str]) -> None:
+        """Drop the partition counts of these topics. That of an idle one may still be needed."""
         for name in topics:
             self._first_counts.pop(name, None)
 

@@ -107,7 +107,7 @@ class ConsumerParts:
         return topics if member is None else topics.union(member.core.group_partitions)
 
     def _forget_topics(self, topics: set[str], deleted: set[str]) -> None:
-        self.assignment.forget_topics(topics)
+        self.assignment.forget_deleted(deleted)
         if self.source.member is not None:
             self.source.member.commits.forget_topics(topics, deleted)
 

@@ -75,7 +75,7 @@ class ProducerParts:
             from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
 
             apis = apis | GROUP_APIS | TRANSACTION_APIS
-        user = TopicUser(lambda: self.accumulator.topics)
+        user = TopicUser(self._topics_in_use)
         self.cluster = self.core.open(
             apis, self._on_cluster_change, user=user, may_create_topics=True
         )
@@ -105,6 +105,11 @@ class ProducerParts:
         self._sending = asyncio.ensure_future(self.sender.run())
         self.cluster.tasks.spawn_lasting("sender", self._watch_sender)
         self.appender.topics = self.accumulator.topics
+
+    def _topics_in_use(self) -> set[str]:
+        """Keep all that exist, because with `max_block_ms=0` a look-up would fail a `send`."""
+        metadata = self.cluster.metadata
+        return {*self.accumulator.topics, *filter(metadata.id_of, metadata.topics)}
 
     async def _watch_sender(self) -> None:
         """The sender works in callbacks, and so continues after the cancellation of all tasks."""

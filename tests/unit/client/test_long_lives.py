@@ -175,3 +175,55 @@ async def test_stop_ends_a_transaction_whose_abort_was_interrupted(scene: Scene)
     await scene.world.sleep(1)
     await scene.write("b")
     assert await scene.read() == "b"
+
+
+@simulated(**QUICK)
+async def test_a_handler_can_switch_to_assign_and_ask_for_its_position(scene: Scene) -> None:
+    async def handle(_record):
+        consumer.unsubscribe()
+        consumer.assign(T0)
+        positions.append(await consumer.position(T0, timeout=2))
+        await consumer.stop()
+
+    await scene.write("a")
+    positions = []
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.subscribe("t")
+        await consumer.run(handle)
+    assert positions == [0]
+
+
+@simulated(**QUICK)
+async def test_a_record_that_is_finished_after_a_switch_to_assign_is_committed(
+    scene: Scene,
+) -> None:
+    await scene.admin.create_topics("other")
+    await scene.write("a")
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.subscribe("t")
+        await consumer.getone()
+        consumer.unsubscribe()
+        consumer.assign(TopicPartition("other", 0))
+        await scene.world.sleep(1)
+        await consumer.getmany(timeout_ms=1_000)
+        assert await consumer.committed(T0) == 1
+
+
+@simulated(**QUICK)
+async def test_an_idle_topic_loses_no_record_of_a_new_partition_and_no_send(scene: Scene) -> None:
+    await scene.admin.create_topics(["idle", "other"])
+    often = {"metadata_max_age_ms": 1_000}
+    async with (
+        scene.cluster.consumer(auto_offset_reset="latest", **often) as consumer,
+        scene.cluster.producer(max_block_ms=0, **often) as producer,
+    ):
+        await producer.partitions_for("idle", timeout=5)
+        for topic in ("idle", "other"):
+            consumer.subscribe(topic)
+            with mock.patch("duolog.core.used_topics.IDLE_MS", 1_000):
+                await scene.world.sleep(5)
+        await scene.admin.create_partitions({"idle": 2})
+        await scene.world.sleep(2)
+        await producer.send_and_wait("idle", b"a", partition=1)
+        consumer.subscribe("idle")
+        assert (await consumer.getone(timeout=5)).value == b"a"

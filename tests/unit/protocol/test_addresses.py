@@ -42,6 +42,8 @@ def test_a_port_is_required_without_a_default():
         parse_address("kafka")
 
 
-@pytest.mark.parametrize("host", ["kafka", "10.0.0.1", "::1", "2001:db8::5:1"])
+@pytest.mark.parametrize(
+    "host", ["kafka", "10.0.0.1", "::1", "2001:db8::5:1", "0:0:0:0:0:ffff:1.2.3.4"]
+)
 def test_a_joined_address_is_parsed_back(host):
     assert parse_address(join_address(host, 7)) == (host, 7)
