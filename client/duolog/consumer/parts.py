@@ -144,6 +144,8 @@ class ConsumerParts:
 
         async def leave() -> None:
             source.wake()
+            if member is not None:
+                member.commits.on_stop()
             await source.until_handlers_end(None if runner is None else runner.ended)
             if member is not None and core.cluster.failure is None:
                 await self.hand_over.close(caller, is_normal=is_normal)

@@ -130,6 +130,10 @@ class CallWorld(History):
         self._neighbour: Consumer | None = None
         self._was_shared = False
         """The group has had a second member since the last comparison."""
+        self._uncommitted: set[TopicPartition] = set()
+        """The partitions with returned records that no commit is known to cover."""
+        self._may_be_unsaved = False
+        """Such a partition may have been given up, which the next `commit` may report."""
 
     def simulate(self) -> None:
         """Run the sequence. Raises Violation."""
@@ -193,6 +197,7 @@ class CallWorld(History):
 
     async def _stop(self) -> None:
         await self._call("stop")
+        self._uncommitted, self._may_be_unsaved = set(), False
         if self._is_automatic:
             await self._check_stored(self._chosen, is_exact=True)
         for each in self._model.values():
@@ -210,6 +215,7 @@ class CallWorld(History):
         """Record a new choice of the program."""
         keeps_positions = not self._has_group or bool(topics) == bool(self._topics)
         kept = self._chosen & chosen if keeps_positions else set()
+        self._may_be_unsaved |= bool(self._uncommitted - kept)
         for tp in self._chosen - kept:
             each = self._model[tp]
             if not self._topics and not each.was_read:  # only finished records are committed
@@ -224,6 +230,7 @@ class CallWorld(History):
         for tp in self._chosen if self._has_group and self._topics else ():
             each = self._model[tp]
             each.may_restart = True
+            self._may_be_unsaved |= tp in self._uncommitted
             each.is_paused = each.is_paused and None
 
     async def _subscribe(self, topics: set[str] | None = None) -> None:
@@ -337,6 +344,7 @@ class CallWorld(History):
             if tp in batches:
                 offset = batches[tp][0].offset
                 self.note("got", tp, offset)
+                self._uncommitted.add(tp)
                 require(not each.is_paused, "Paused", tp)
                 require([offset] == ahead[:1], "Position", (tp, offset, each))
                 each.unfinished, each.was_read = offset, True
@@ -378,8 +386,11 @@ class CallWorld(History):
         try:
             await self._call("commit")
         except CommitFailedError:
-            require(any(each.may_restart for each in self._model.values()), "Committed", "refused")
+            may_restart = any(each.may_restart for each in self._model.values())
+            require(may_restart or self._may_be_unsaved, "Committed", "refused")
+            self._may_be_unsaved = may_restart
             return
+        self._uncommitted.clear()
         for each in self._model.values():
             each.was_read = False
         if not self._was_shared:
