@@ -44,12 +44,16 @@ def test_temporary_records_survive_a_crash_and_another_cluster_until_down(user, 
 
 @pytest.mark.long
 def test_a_test_cluster_resumes_after_its_process_was_killed(user):
-    first = user.start("--faults")
+    options = "--faults", "--setup", "duolog topic create seeded"
+    first = user.start(*options)
     assert send(first) == 0
     os.kill(first["pid"], signal.SIGKILL)
     poll(lambda: user.status()[1][0]["state"] == "ended")
 
-    assert send(user.start("--faults")) == 1
+    second = user.start(*options)
+    assert send(second) == 1
+    assert user.run("fault", "reset", DUOLOG_FAULTS=second["faults_url"]).returncode == 0
+    assert send(second) == 0
     assert user.run("down").returncode == 0 and user.leftovers() == []
 
 
