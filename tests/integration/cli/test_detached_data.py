@@ -52,7 +52,7 @@ def test_a_test_cluster_resumes_after_its_process_was_killed(user):
 
     second = user.start(*options)
     assert send(second) == 1
-    assert user.run("fault", "reset", DUOLOG_FAULTS=second["faults_url"]).returncode == 0
+    assert user.run("fault", "reset", DUOLOG_FAULTS=second["data"] + "/faults").returncode == 0
     assert send(second) == 0
     assert user.run("down").returncode == 0 and user.leftovers() == []
 
