@@ -93,10 +93,9 @@ class Selection:
         source.wake()
 
     def _replace(self, partitions: Iterable[TopicPartition]) -> None:
-        before = dict(self._assignment.states)
         dropped = self._assignment.replace(partitions)
         if self._source.member is not None:
-            self._source.member.on_replaced(dropped, before)
+            self._source.member.on_replaced(dropped)
         self._source.wake()
 
     def apply(self, *, is_fresh: bool = False) -> None:

@@ -451,7 +451,8 @@ class CallWorld(History):
             else:
                 each.position, each.is_sought, each.is_paused = None, False, False
             each.may_restart = each.must_restart = False
-            each.was_read = each.unfinished is not None and stored.get(tp) != each.position
+            has_record = tp in assigned and each.unfinished is not None
+            each.was_read = has_record and stored.get(tp) != each.position
         self._was_shared = self._neighbour is not None
 
     def _allowed(self, each: Expected, stored: int | None) -> set[int | None]:

@@ -51,6 +51,13 @@ def test_the_last_commit_of_a_subscription_does_not_undo_a_later_seek() -> None:
     assert marks.keys() >= {"unsubscribe", "assign", "seek"}
 
 
+def test_assign_continues_where_a_subscription_has_just_ended() -> None:
+    """These seeds assign or commit while the member is still leaving its group."""
+    failures, marks, _ = run_seeds("calls", [186, 251, 630, 816, 960])
+    assert not failures
+    assert marks["unsubscribe"] >= 5
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("name", CALL_MUTANTS)
 @pytest.mark.costly
