@@ -21,9 +21,7 @@ from duolog_protocol.remedies import topic_change
 
 from ...operations.plans import ChangePlan
 from ...operations.records.copy_plan import Survey, storage_warnings
-from ...operations.records.copy_planner import read_facts
 from ...operations.records.copy_routes import TopicFacts
-from ..admin.layout import retried
 from ..common.consent import carry_out
 from ..common.credentials import ConnectionOptions
 from ..common.waiting import admin_of
@@ -94,6 +92,10 @@ class InputCheck:
             )
 
         if self._facts is None:
+            # A pipe of plain lines never gets here, and these imports would delay its first record.
+            from ...operations.records.copy_planner import read_facts
+            from ..admin.layout import retried
+
             async with admin_of(self._connection) as admin:
                 reading = partial(read_facts, admin, self._topic)
                 self._facts = await retried(reading, _NEW_TOPIC_SECONDS)
