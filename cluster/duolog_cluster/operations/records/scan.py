@@ -42,6 +42,7 @@ _FIRST_WIDE_SPAN: Final = 4
 _MAX_TIME_MS: Final = 2**53
 """Later timestamps sort as this one, because a browser would round them."""
 _LEFTOVER_BYTES: Final = 96 << 20
+_MIN_SHARE_BYTES: Final = 16 << 10
 LEFTOVER_SECONDS: Final = 60
 
 
@@ -103,7 +104,9 @@ class _Cursor:
         self.window, self.topic_id = window, topic_id
         self.may_change = any(batch.transaction == "unstable" for batch in window.batches)
 
-    async def examine(self, reader: WindowReader, selection: Selection, count: int) -> int:
+    async def examine(
+        self, reader: WindowReader, selection: Selection, count: int, max_bytes: int
+    ) -> int:
         """Find the matches among up to `count` further records, and return their number.
 
         Records that do not match also show how far time has come.
@@ -111,7 +114,7 @@ class _Cursor:
         assert not self.has_match, self.unread
         is_backward, window = self._sign < 0, self.window
         if self._examined_count == self._table.size and window.batches:
-            await asyncio.to_thread(self._decode, reader)
+            await asyncio.to_thread(self._decode, reader, max_bytes)
         group = self._table.sliced(self._examined_count, self._examined_count + count)
         self._examined_count += group.size
         matches = await selection.of(group)
@@ -138,10 +141,12 @@ class _Cursor:
         self._advance()
         return group.size
 
-    def _decode(self, reader: WindowReader) -> None:
+    def _decode(self, reader: WindowReader, max_bytes: int) -> None:
         window = self.window
         is_compressed = any(batch.header.codec for batch in window.batches)
-        self._table = table = reader.decode(window.batches, is_backward=self._sign < 0)
+        self._table = table = reader.decode(
+            window.batches, is_backward=self._sign < 0, max_bytes=max_bytes
+        )
         self._examined_count = 0
         if is_compressed:
             self._decoded_bytes = table.memory_bytes()
@@ -243,7 +248,9 @@ class Scan:
             for each in unread
         )
         reads_left = min(len(heap), PARTITIONS_PER_STEP)
-        read_bytes = _STEP_BYTES // max(reads_left, 1)
+        # The leftovers of all partitions must fit, or each step would evict the next one's.
+        share_bytes = max(_LEFTOVER_BYTES // (3 * max(len(heap), 1)), _MIN_SHARE_BYTES)
+        read_bytes = min(_STEP_BYTES // max(reads_left, 1), share_bytes)
         new = [cursor.unread for cursor in heap[:reads_left] if not cursor.unread.span]
         await self._begin(new, is_wide=len(heap) > PARTITIONS_PER_STEP)
 
@@ -263,7 +270,9 @@ class Scan:
                     reads_left -= 1
                     window = await self._window(cursor.unread, read_bytes)
                     cursor.load(window, self.reader.topic_id)
-                records_left -= await cursor.examine(self.reader, selection, group_size)
+                records_left -= await cursor.examine(
+                    self.reader, selection, group_size, share_bytes
+                )
                 held_bytes[cursor.unread.partition] = cursor.memory_bytes()
             else:
                 break  # the next record may be in this partition, so the others must wait

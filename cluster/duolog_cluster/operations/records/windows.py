@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import time
 from bisect import bisect_left
 from collections import Counter, deque
@@ -29,7 +30,7 @@ from duolog_protocol.checksums import Buffer
 from duolog_runtime.heap import reuse_large_buffers
 
 from .batches import batches_of
-from .tables import RecordTable
+from .tables import OBJECT_BYTES, RecordTable
 
 WINDOW_BYTES: Final = 2 << 20
 _CONFIRMED_SECONDS: Final = 0.2
@@ -262,8 +263,13 @@ class WindowReader:
         codecs = Counter(x.header.codec for x in window.batches if x.transaction != "aborted")
         self.codecs.update({_CODEC_NAMES[x]: n for x, n in codecs.items() if x in _CODEC_NAMES})
 
-    def decode(self, batches: deque[Batch], *, is_backward: bool = False) -> RecordTable:
-        """Remove as many batches from the near end as suit one table, and return their records."""
+    def decode(
+        self, batches: deque[Batch], *, is_backward: bool = False, max_bytes: int = sys.maxsize
+    ) -> RecordTable:
+        """Remove as many batches from the near end as suit one table, and return their records.
+
+        It adds no further batch to a table that needs about `max_bytes` of memory.
+        """
         tp, size_bytes = batches[0].tp if batches else TopicPartition("", 0), 0
         columns: list[list[Any]] = [[] for _ in RecordTable._fields[2:]]
         offsets, timestamps, types, keys, values, headers, transactions = columns
@@ -288,6 +294,8 @@ class WindowReader:
             if batches and batch.header.codec:  # only compression can exceed the size of a fetch
                 parts: Iterable[Any] = chain(new.keys, new.values, new.headers)
                 size_bytes += sum(map(len, filter(None, parts)))
+            if size_bytes + OBJECT_BYTES * len(offsets) >= max_bytes:
+                break
         return RecordTable([tp.topic] * len(offsets), [tp.partition] * len(offsets), *columns)
 
     def tables(self, batches: Iterable[Batch]) -> Iterator[RecordTable]:
