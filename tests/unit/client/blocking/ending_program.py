@@ -38,7 +38,8 @@ def use(name, result=None):
 
 
 def handle(record):
-    if function == "log handler" and record.offset not in failed:
+    is_exiting = thread == "daemon" and not threading.main_thread().is_alive()  # so no retry
+    if function == "log handler" and record.offset not in failed and not is_exiting:
         failed.add(record.offset)
         raise KeyError("the client logs the retry")
     use("handler")
