@@ -29,24 +29,24 @@ FEEDING = [
     f"{UNIT}/server/replication/test_failed_removals.py",
 ]
 TESTS = {
-    "duolog.core.progress": ["tests/unit/client/core/test_progress.py"],
-    "duolog.core.backlog": ["tests/unit/client/core/test_job_queue.py"],
-    "duolog.core.job_queue": ["tests/unit/client/core/test_job_queue.py"],
-    "kbroker.controller.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
+    "duolog.consumer.pure.progress": ["tests/unit/client/core/test_progress.py"],
+    "duolog.consumer.pure.backlog": ["tests/unit/client/core/test_job_queue.py"],
+    "duolog.consumer.pure.job_queue": ["tests/unit/client/core/test_job_queue.py"],
+    "kbroker.controller.pure.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
     "kbroker.storage.repair.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
     "kbroker.storage.repair.patching": [f"{UNIT}/storage/test_patching.py"],
-    "kbroker.controller.cleanup_rules": [f"{UNIT}/controller/test_cleanup_rules.py"],
-    "kbroker.partitions.purge_rules": [f"{UNIT}/partitions/test_purge_rules.py"],
-    "kbroker.partitions.truncation_rules": [f"{UNIT}/partitions/test_truncation_rules.py"],
-    "kbroker.partitions.divergence": [f"{UNIT}/partitions/test_divergence.py"],
-    "kbroker.controller.leader_election": [f"{UNIT}/controller/test_leader_election.py"],
+    "kbroker.controller.pure.cleanup_rules": [f"{UNIT}/controller/test_cleanup_rules.py"],
+    "kbroker.replication.pure.purge_rules": [f"{UNIT}/partitions/test_purge_rules.py"],
+    "kbroker.replication.pure.truncation_rules": [f"{UNIT}/partitions/test_truncation_rules.py"],
+    "kbroker.replication.pure.divergence": [f"{UNIT}/partitions/test_divergence.py"],
+    "kbroker.controller.pure.leader_election": [f"{UNIT}/controller/test_leader_election.py"],
     "kbroker.storage.repair.lost_offsets": [f"{UNIT}/storage/test_lost_offsets.py"],
     "duolog_cluster.operations.rebuild_plan": ["tests/unit/cluster/test_plan_rebuild.py"],
     "kbroker.storage.directory.identity": [f"{UNIT}/server/logs/test_directory_owner.py"],
-    "kbroker.server.logs.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],
-    "kbroker.server.replication.unassigned_logs": FEEDING,
-    "kbroker.server.replication.repair.set_aside_upkeep": FEEDING,
-    "kbroker.server.replication.replica_roles": FEEDING,
+    "kbroker.storage.manager.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],
+    "kbroker.replication.unassigned_logs": FEEDING,
+    "kbroker.replication.repair.set_aside_upkeep": FEEDING,
+    "kbroker.replication.replica_roles": FEEDING,
 }
 FUNCTIONS = {
     "duolog_cluster.operations.rebuild_plan": {
@@ -54,8 +54,8 @@ FUNCTIONS = {
     },
     "kbroker.storage.repair.lost_offsets": {"proven_end"},
     "kbroker.storage.repair.patching": {"refusal_to_patch"},
-    "kbroker.server.replication.replica_roles": {"_release", "_taken_away", "_close"},
-    "kbroker.server.replication.repair.set_aside_upkeep": {
+    "kbroker.replication.replica_roles": {"_release", "_taken_away", "_close"},
+    "kbroker.replication.repair.set_aside_upkeep": {
         *("_reason_to_delete", "_retention_ms", "_replica_of", "_served"),
     },
 }

@@ -5,16 +5,20 @@ from __future__ import annotations
 import ast
 import gc
 import re
+import sys
 import tomllib
-from collections import Counter
+from collections import Counter, defaultdict
 from fnmatch import fnmatch
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from itertools import takewhile
+from operator import eq
 from pathlib import Path
 
 import pytest
 
 from duolog_protocol import compiled
+from tests.harness.layers import CIRCLES, FLOORS, IMPORT_HOOK, RULES, is_below, is_log_code, is_pure
 from tests.harness.source_tree import source_files
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -34,77 +38,6 @@ PACKAGES = {
         {"duolog_protocol", "duolog_runtime", "duolog", "duolog_registry", "duolog_cluster"},
     ),
 }
-IMPURE = {
-    *("asyncio", "concurrent", "datetime", "io", "multiprocessing", "os", "pathlib", "random"),
-    *("secrets", "select", "selectors", "shutil", "signal", "socket", "subprocess", "tempfile"),
-    *("threading", "time", "uvloop"),
-}
-# Pure cores receive their random source as an argument, and need `random` for its type.
-IMPURE_CORE = IMPURE - {"random"}
-# Storage blocks on files through the interface `Files`; it uses no event loop, socket or clock.
-IMPURE_STORAGE = {"asyncio", "selectors", "select", "socket", "subprocess", "time", "uvloop"}
-# Pure folders receive everything that they need from outside as an argument.
-PURE = {
-    *("core", "zab", "tree", "access"),  # `core` exists in client too
-    *("partitions", "groups", "transactions", "controller", "coordinator_common", "shares"),
-}
-IMPORT_HOOK = "compiled.py"
-"""Module of the protocol's package that reads files only as the import system does."""
-ZKSERVER_MODULES = {"config", "metrics", "security"}
-"""Modules of zkserver outside its folders that `server` may import."""
-ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
-    "zkserver": {
-        "zab": set(),
-        "tree": set(),
-        "access": set(),
-        "core": {"zab", "tree", "access"},
-        "storage": set(),
-        "server": {"zab", "tree", "access", "core", "storage", *ZKSERVER_MODULES},
-        "tools": {"tree", "core", "storage", "config", "zoo_config"},
-    },
-    "kbroker": {
-        "access": set(),
-        "partitions": set(),
-        "coordinator_common": set(),
-        "groups": {"partitions", "coordinator_common", "controller"},
-        "shares": set(),
-        "transactions": {"coordinator_common"},
-        "controller": {"partitions"},
-        "storage": set(),
-        "security": {"access"},
-        "settings": {"config", "security", "access", "partitions", "controller", "groups", "oauth"},
-        "server": {
-            *("partitions", "groups", "transactions", "controller", "coordinator_common"),
-            *("shares", "storage"),
-            *("access", "config", "security", "settings", "oauth"),
-        },
-    },
-}
-"""Folder of a daemon -> folders and modules of the same package that it may import."""
-FOLDER_ORDER = {
-    "kbroker.server": (
-        *(
-            "network",
-            "logs",
-            "control",
-            "replication",
-            "cleanup",
-            "controlled_shutdown",
-            "fast_paths",
-            "coordinators",
-            "apis",
-            "metrics",
-        ),
-        *("later_apis", "loading", "replica_parts", "running_broker", "broker"),
-    ),
-    "duolog_cluster": (
-        *("security", "operations", "launch", "testing", "sim", "cli", "image"),
-        *("demo", "__main__", "__init__"),
-    ),
-    "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),
-}
-"""A folder imports only those before it. Modules that are not listed come first."""
-COORDINATION_CLIENT = {"duolog", "duolog.zk", "duolog.core"}
 TEST_DATA = ROOT / "tests" / "data"
 LAZY = {"structlog", "rich", "cramjam", "prometheus_client", "argparse", "difflib"}
 MAX_LINES = 650
@@ -132,6 +65,7 @@ def syntax_trees():
     gc.disable()
     yield
     parsed.cache_clear()
+    import_graph.cache_clear()
     gc.enable()
 
 
@@ -161,16 +95,12 @@ def _imported_from(path: Path, node: ast.ImportFrom) -> set[str]:
     return {module} | {f"{module}.{alias.name}" for alias in node.names}
 
 
-def is_below(name: str, module: str) -> bool:
-    return name == module or name.startswith(f"{module}.")
-
-
 def test_all_forms_of_imports_are_found() -> None:
     path = ROOT / "kbroker/kbroker/controller/example.py"
     text = """
 def inside():
     from .. import storage
-    from ..server.apis import Apis
+    from ..apis import Apis
     from .znodes import TOPICS
 import os.path
 """
@@ -178,7 +108,7 @@ import os.path
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.ImportFrom):
             names |= _imported_from(path, node)
-    assert {"kbroker.storage", "kbroker.server.apis", "kbroker.controller.znodes"} <= names
+    assert {"kbroker.storage", "kbroker.apis", "kbroker.controller.znodes"} <= names
 
 
 @pytest.mark.slow
@@ -188,12 +118,6 @@ def test_packages_import_only_lower_layers(package: str) -> None:
     for path in sources(package):
         ours = {name.split(".")[0] for name in imports(path)} & PACKAGES.keys()
         assert ours <= allowed, f"{path.relative_to(ROOT)} imports {sorted(ours - allowed)}"
-
-
-@pytest.mark.slow
-def test_the_console_does_not_import_the_commands() -> None:
-    for path in sources("duolog_console"):
-        assert not any(name.startswith("duolog_cluster.cli") for name in imports(path)), path
 
 
 @pytest.mark.slow
@@ -230,29 +154,6 @@ def test_one_package_asks_for_the_platform() -> None:
     assert found == {home, home / "windows"}
 
 
-@pytest.mark.slow
-def test_kbroker_uses_only_the_zookeeper_client() -> None:
-    for path in sources("kbroker"):
-        ours = {name for name in imports(path) if name.split(".")[0] == "duolog"}
-        assert all(
-            name in COORDINATION_CLIENT
-            or name.startswith(("duolog.zk.", "duolog.acls", "duolog.core.zk"))
-            for name in ours
-        ), f"{path.relative_to(ROOT)} imports {sorted(ours)}"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("package", PACKAGES)
-def test_protocol_and_pure_folders_are_pure(package: str) -> None:
-    for path in sources(package):
-        names = {name.split(".")[0] for name in imports(path)}
-        where = path.relative_to(ROOT)
-        if package == "duolog_protocol" and path.name != IMPORT_HOOK:
-            assert not names & IMPURE, f"{where} imports {sorted(names & IMPURE)}"
-        elif PURE & set(where.parts):
-            assert not names & IMPURE_CORE, f"{where} imports {sorted(names & IMPURE_CORE)}"
-
-
 def calls_open(path: Path) -> bool:
     return "open(" in path.read_text() and any(
         isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "open"
@@ -260,44 +161,21 @@ def calls_open(path: Path) -> bool:
     )
 
 
-@pytest.mark.parametrize("package", PACKAGES)
-def test_files_are_opened_through_the_file_interface(package: str) -> None:
-    for path in sources(package):
-        parts = path.relative_to(ROOT).parts
-        is_protocol = package == "duolog_protocol" and path.name != IMPORT_HOOK
-        if is_protocol or (PURE | {"storage", "server"}) & set(parts):
-            assert not calls_open(path), f"{path.relative_to(ROOT)} calls open()"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("package", ALLOWED_IMPORTS)
-def test_folders_import_only_allowed_folders(package: str) -> None:
-    allowed = ALLOWED_IMPORTS[package]
-    for path in sources(package):
-        where = path.relative_to(ROOT)
-        if len(where.parts) == 3:  # a module outside the folders, such as `config`
-            continue
-        here = where.parts[2]
-        ours = {name.split(".")[1] for name in imports(path) if name.startswith(f"{package}.")}
-        assert ours <= allowed[here] | {here}, f"{where} imports {sorted(ours - allowed[here])}"
-        if here == "storage":
-            impure = {name.split(".")[0] for name in imports(path)} & IMPURE_STORAGE
-            assert not impure, f"{where} imports {sorted(impure)}"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("parent", FOLDER_ORDER)
-def test_folders_import_only_earlier_folders(parent: str) -> None:
-    folders = [f"{parent}.{each}" for each in FOLDER_ORDER[parent]]
-
-    def rank(name: str) -> int:
-        return next((at for at, each in enumerate(folders) if is_below(name, each)), -1)
-
-    for path in sources(parent.partition(".")[0]):
-        module = ".".join(path.relative_to(ROOT).with_suffix("").parts[1:])
-        if is_below(module, parent):
-            later = sorted(name for name in imports(path) if rank(name) > rank(module))
-            assert not later, f"{module} imports {later}"
+def test_files_are_opened_through_the_file_interface() -> None:
+    """Only the daemons' entry points and their settings read files directly."""
+    direct = ("kbroker.__main__", "kbroker.settings", "kbroker.security", IMPORT_HOOK)
+    checked = {
+        module: path
+        for package in PACKAGES
+        for path in sources(package)
+        if is_pure(module := module_name(path))
+        or is_log_code(module)
+        or is_below(module, "kbroker", "zkserver.server")
+    }
+    assert {"kbroker.network.connections", "zkserver.server.zk_server"} <= checked.keys()
+    for module, path in checked.items():
+        is_exempt = is_below(module, *direct) and "pure" not in path.parts
+        assert is_exempt or not calls_open(path), f"{module} calls open()"
 
 
 def module_name(path: Path) -> str:
@@ -305,7 +183,7 @@ def module_name(path: Path) -> str:
 
 
 def imported_modules(path: Path, modules: set[str]) -> set[str]:
-    """Return those of `modules` that a file imports. `from . import x` counts only for `x`."""
+    """Return what a file imports. `from . import x` counts only for `x` of `modules`."""
     found = set()
     for node in ast.walk(parsed(path)):
         if isinstance(node, ast.Import):
@@ -313,8 +191,62 @@ def imported_modules(path: Path, modules: set[str]) -> set[str]:
         elif isinstance(node, ast.ImportFrom):
             source, *names = sorted(_imported_from(path, node), key=len)
             found |= {name if name in modules else source for name in names}
-    found |= {*re.findall(r'import_module\("([\w.]+)"', path.read_text())}
-    return found & modules
+    return found
+
+
+@cache
+def import_graph() -> dict[str, set[str]]:
+    paths = {module_name(path): path for package in PACKAGES for path in sources(package)}
+    modules = set(paths)
+    return {name: imported_modules(path, modules) for name, path in paths.items()}
+
+
+def violations(rule, graph) -> list[tuple[str, str]]:
+    modules = filter(rule.applies_to, graph)
+    return sorted((x, name) for x in modules for name in graph[x] if rule.forbids(x, name))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RULES)
+def test_imports_keep_a_rule_and_a_planted_one_breaks_it(name: str) -> None:
+    rule, graph = RULES[name], import_graph()
+    assert not violations(rule, graph)
+
+    module, imported = rule.example
+    assert imported in graph or imported in sys.stdlib_module_names
+    assert violations(rule, graph | {module: graph[module] | {imported}}) == [rule.example]
+
+
+@pytest.mark.parametrize("package", FLOORS)
+def test_each_folder_has_a_floor(package: str) -> None:
+    names = {path.relative_to(ROOT).with_suffix("").parts[2] for path in sources(package)}
+    folders = {path.parent.name for path in (ROOT / PACKAGES[package][0]).glob(f"{package}/*/*.py")}
+    assert folders <= set(FLOORS[package].split()) <= names
+
+
+@pytest.mark.slow
+def test_no_further_folders_import_each_other_in_a_circle() -> None:
+    edges, folders = defaultdict(set), set()
+    for module, found in import_graph().items():
+        folders.add(module.rpartition(".")[0])
+        for name in found & import_graph().keys():
+            # The two names part at some level, where the one's folder imports the other's.
+            own, other = module.split("."), name.split(".")
+            depth = len([*takewhile(bool, map(eq, own, other))])
+            if 0 < depth < min(len(own), len(other)):
+                edges[".".join(own[: depth + 1])].add(".".join(other[: depth + 1]))
+
+    circles = defaultdict(set)
+    for folder in folders:
+        reached, pending = set(), [folder]
+        while pending:
+            new = edges[pending.pop()] - reached
+            reached |= new
+            pending += new
+        if folder in reached:
+            parent, _, name = folder.rpartition(".")
+            circles[parent].add(name)
+    assert circles == CIRCLES
 
 
 @pytest.mark.slow
@@ -322,8 +254,11 @@ def imported_modules(path: Path, modules: set[str]) -> set[str]:
 def test_modules_do_not_import_each_other_in_a_circle(package: str) -> None:
     """Imports by name, inside functions and under `TYPE_CHECKING` count too."""
     paths = {module_name(path): path for path in sources(package)}
-    modules = set(paths)
-    graph = {name: imported_modules(path, modules) for name, path in paths.items()}
+    by_name = re.compile(r'import_module\("([\w.]+)"')
+    graph = {
+        name: import_graph()[name].union(by_name.findall(path.read_text())) & paths.keys()
+        for name, path in paths.items()
+    }
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
@@ -350,13 +285,6 @@ def test_only_codecs_build_named_tuples_without_their_class(package: str) -> Non
         where = path.relative_to(ROOT).as_posix()
         if not any(fnmatch(where, pattern) for pattern in CODECS):
             assert not re.search(r"tuple\.__new__|\bnew_tuple\b", path.read_text()), where
-
-
-@pytest.mark.slow
-def test_the_modules_of_every_broker_do_not_import_those_of_the_controller() -> None:
-    for path in sources("kbroker"):
-        if "every_broker" in path.parts:
-            assert not [x for x in imports(path) if ".active_controller" in x], path
 
 
 @pytest.mark.slow
@@ -423,18 +351,8 @@ def test_one_module_of_zkserver_removes_and_shortens_files() -> None:
 
 
 @pytest.mark.slow
-def test_servers_create_no_threads_and_no_sockets() -> None:
-    banned = {"threading", "socket", "concurrent"}
-    for package in ("zkserver", "kbroker"):
-        for path in sources(package):
-            if "server" in path.parts:
-                names = {name.split(".")[0] for name in imports(path)}
-                assert not names & banned, f"{path.relative_to(ROOT)}: {sorted(names & banned)}"
-
-
-@pytest.mark.slow
 def test_one_function_connects_to_other_brokers() -> None:
-    name = "duolog_runtime.connection.connect"
+    name = "duolog_runtime.net.connection.connect"
     users = {path.name for path in sources("kbroker") if name in imports(path)}
     assert users == {"dialer.py", "zk_access.py"}
 
@@ -571,7 +489,7 @@ def test_the_parts_of_a_consumer_do_not_assign_each_others_fields() -> None:
     """The records of a partition, a call or a job are data, which several parts fill in."""
     records = {"state", "known", "each", "receipt", "call", "job", "queued", "subscription"}
     records |= {"current", "backlog", "error", "metrics", "_counts"}
-    paths = [path for path in sources("duolog") if "consumer" in path.parts]
+    paths = [path for path in sources("duolog") if path.parent.name == "consumer"]
     assert len(paths) > 20
     for path in paths:
         for node in ast.walk(parsed(path)):

@@ -22,8 +22,8 @@ from duolog_protocol.broker.group_messages import (
     PartitionResult,
 )
 from kbroker.__main__ import main
-from kbroker.server.apis.data_apis import DataApis
-from kbroker.server.network.connections import Connections
+from kbroker.apis.data_apis import DataApis
+from kbroker.network.connections import Connections
 
 _APIS: Final = {PRODUCE.key.to_bytes(2, "big"), (8).to_bytes(2, "big")}
 """Kafka's keys of Produce and OffsetCommit."""

@@ -29,7 +29,7 @@ from typing import Final
 from tests.harness.clusters import SIZE
 from tests.harness.processes import NoFigureError
 
-from kbroker.coordinator_common.record_batches import encode_batch, record_ends
+from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
 
 from ..common.session import Figures, Pairs, Session, Wanted, claim, parser
 from ..zk.sessions import allow_many_files

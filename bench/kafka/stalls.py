@@ -38,7 +38,7 @@ from duolog_protocol.batches.batch_headers import HEADER_BYTES, iter_headers
 from duolog_protocol.batches.compression import Codec, compress
 from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.broker import broker_messages as kb
-from kbroker.groups.offsets_topic_records import OffsetKey, OffsetValue, encode_record
+from kbroker.groups.pure.offsets_topic_records import OffsetKey, OffsetValue, encode_record
 
 from ..common.session import Row, Session, Wanted, claim, parser
 

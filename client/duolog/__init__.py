@@ -27,7 +27,7 @@ if TYPE_CHECKING:
         TopicPartition as TopicPartition,
         WatcherType as WatcherType,
     )
-    from duolog_runtime.tls_context import client_tls_context as client_tls_context
+    from duolog_runtime.security.tls_context import client_tls_context as client_tls_context
 
     from .access_values import (
         AclBinding as AclBinding,
@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from .client_config import read_client_config as read_client_config
     from .consumer.consumer import Consumer as Consumer
     from .consumer.share_consumer import ShareConsumer as ShareConsumer, ShareRecord as ShareRecord
-    from .core.zk_session import SessionState as SessionState
-    from .core.zk_watches import WatchedEvent as WatchedEvent
+    from .zk.pure.session import SessionState as SessionState
+    from .zk.pure.watches import WatchedEvent as WatchedEvent
     from .producer.producer import Producer as Producer
     from .recipes.barrier import Barrier as Barrier, DoubleBarrier as DoubleBarrier
     from .recipes.cache import (
@@ -110,8 +110,8 @@ _NAMES = {
     "duolog.client_config": "read_client_config",
     "duolog.consumer": "Consumer",
     "duolog.consumer.share_consumer": "ShareConsumer ShareRecord",
-    "duolog.core.zk_session": "SessionState",
-    "duolog.core.zk_watches": "WatchedEvent",
+    "duolog.zk.pure.session": "SessionState",
+    "duolog.zk.pure.watches": "WatchedEvent",
     "duolog.producer": "Producer",
     "duolog.recipes.barrier": "Barrier DoubleBarrier",
     "duolog.recipes.cache": "NodeData TreeCache TreeEvent TreeEventType",
@@ -130,7 +130,7 @@ _NAMES = {
     "OffsetAndMetadata OffsetAndTimestamp ProducerMetrics RecordMetadata",
     "duolog.zk": "MultiRead Transaction WatchStream ZkClient",
     "duolog_protocol.types": "Acl EventType KeeperState Perms Stat TopicPartition WatcherType",
-    "duolog_runtime.tls_context": "client_tls_context",
+    "duolog_runtime.security.tls_context": "client_tls_context",
 }
 _HOMES = {name: home for home, names in _NAMES.items() for name in names.split()}
 

@@ -12,15 +12,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.jaas import parse_module
-from duolog_runtime.properties import read_java_properties
-from duolog_runtime.text_files import read_small_text
-from duolog_runtime.tls_context import (
+from duolog_runtime.security.tls_context import (
     StoreSecrets,
     TlsFiles,
     dialling_tls_context,
     enabled_versions,
 )
+from duolog_runtime.settings.jaas import parse_module
+from duolog_runtime.settings.properties import read_java_properties
+from duolog_runtime.settings.text_files import read_small_text
 
 _LITERAL: Final = (
     *("sasl.username", "sasl.password"),

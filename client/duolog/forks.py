@@ -10,7 +10,7 @@ import os
 from typing import Final, Protocol
 from weakref import WeakSet
 
-from duolog_runtime.name_lookup import is_simulated
+from duolog_runtime.net.name_lookup import is_simulated
 from duolog_runtime.system import register_at_fork
 
 from .errors import ConnectionClosedError

@@ -10,7 +10,7 @@ from duolog_protocol.errors import Error
 from duolog_protocol.types import TopicPartition
 
 from .arguments import ArgumentTypeError, plain
-from .core.consumer_numbers import ConsumerNumbers
+from .consumer_numbers import ConsumerNumbers
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

@@ -27,12 +27,12 @@ from contextlib import AsyncExitStack, closing
 from typing import Any, Final
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
-from duolog.core.cluster_metadata import PartitionInfo
+from duolog.brokers.pure.cluster_metadata import PartitionInfo
 from duolog_protocol.batches.walk_form import IS_COMPILED
 from duolog_protocol.errors import Error
+from duolog_runtime.daemon.tasks import loop_factory
 from duolog_runtime.system import IS_WINDOWS, temporary_directory
 from duolog_runtime.system.signals import on_foreground_stop, on_signals
-from duolog_runtime.tasks import loop_factory
 
 from .cli.servers import console
 from .cli.servers.controls import ProcessControls

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from duolog_runtime.config import BYTE_UNITS, whole_number
-from duolog_runtime.problems import UsageError
+from duolog_runtime.daemon.config import BYTE_UNITS, whole_number
+from duolog_runtime.settings.problems import UsageError
 
 _NUMBER: Final = r"(\d{1,12}(?:\.\d+)?)"
 _DURATIONS: Final = (

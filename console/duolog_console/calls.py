@@ -15,7 +15,7 @@ from aiohttp import web
 
 from duolog import Error
 from duolog.admin.batches import Brokers
-from duolog.core.cluster_metadata import TopicInfo
+from duolog.brokers.pure.cluster_metadata import TopicInfo
 from duolog_cluster.operations.plans import ChangePlan
 from duolog_cluster.operations.records.scan import Leftovers
 from duolog_registry.schemas import Json

@@ -21,7 +21,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from duolog import Error
-from duolog_cluster.operations.record_lines import lines_of
+from duolog_cluster.operations.records.record_lines import lines_of
 from duolog_cluster.operations.records.scan import Query, Scan
 from duolog_cluster.operations.records.selection import HeaderText, Matches, View, header_texts
 from duolog_cluster.operations.records.tables import once_each

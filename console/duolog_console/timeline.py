@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from duolog.core.cluster_metadata import NO_LEADER, PartitionInfo
+from duolog.brokers.pure.cluster_metadata import NO_LEADER, PartitionInfo
 from duolog_cluster.operations.cluster_state import counted
 from duolog_cluster.operations.samples import Layout
 from duolog_cluster.operations.zk_words import Reach

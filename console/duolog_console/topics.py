@@ -9,7 +9,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from duolog import Error, NewTopic, TopicPartition
-from duolog.core.cluster_metadata import TopicInfo
+from duolog.brokers.pure.cluster_metadata import TopicInfo
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
 from duolog_cluster.operations.health.availability import Availability

@@ -53,7 +53,8 @@ def docstring(value: Any) -> str:
 
 def own_classes(cls: type) -> list[type]:
     """Return a class and those of its bases that belong to duolog, the most general first."""
-    return [each for each in reversed(cls.__mro__) if each.__module__.startswith("duolog")]
+    packages = ("duolog", "zkserver")
+    return [each for each in reversed(cls.__mro__) if each.__module__.startswith(packages)]
 
 
 def constructor(cls: type) -> Any:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from duolog import Consumer, ShareConsumer
 from duolog_cluster.testing import Cluster, Member
-from duolog_runtime.metrics_http import Row
+from duolog_runtime.daemon.metrics_http import Row
 from kbroker.server.metrics import values
 from zkserver import metrics as zk_metrics
 from zkserver.core.tally import Tally

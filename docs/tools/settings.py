@@ -6,12 +6,12 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from duolog_runtime.config import Setting, by_subject, field_docs
-from kbroker.config import TOPIC_DEFAULTS, BrokerConfig, field_of
-from kbroker.groups import group_config
-from kbroker.partitions.setting_types import INT32_MAX, INT64_MAX, Rule, rule_of_field, text_of
-from kbroker.partitions.topic_config import RULES, TopicConfig, documentation
-from kbroker.server.control.every_broker.config_control import MAX_CONFIGURED_GROUPS
+from duolog_runtime.daemon.config import Setting, by_subject, field_docs
+from kbroker.controller.every_broker.config_control import MAX_CONFIGURED_GROUPS
+from kbroker.metadata import group_config
+from kbroker.metadata.setting_types import INT32_MAX, INT64_MAX, Rule, rule_of_field, text_of
+from kbroker.metadata.topic_config import RULES, TopicConfig, documentation
+from kbroker.settings.broker_config import TOPIC_DEFAULTS, BrokerConfig, field_of
 from kbroker.settings.catalog import catalog
 from kbroker.settings.kafka_settings import DURATIONS, SYNONYMS, TABLE
 from zkserver.config import ServerConfig

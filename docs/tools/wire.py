@@ -16,8 +16,8 @@ from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode, ZkErrorCode
 from duolog_protocol.native import decoding
 from duolog_protocol.native.schema import Schema
-from duolog_protocol.quorum.quorum_messages import PEER_MESSAGES
 from duolog_protocol.zk.zk_messages import WATCH_EVENT, WATCH_EVENT_KEY, ZK_APIS, MultiKind
+from zkserver.wire.quorum_messages import PEER_MESSAGES
 
 from .declarations import attributes
 from .markdown import fenced, inline, table

@@ -17,17 +17,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.compiled import is_compiled
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.config import exit_on_config_error
-from duolog_runtime.disk import DiskExecutor, DiskThreads, QuickDisk
-from duolog_runtime.files import RealFiles
-from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside, without_collections
+from duolog_runtime.daemon.config import exit_on_config_error
+from duolog_runtime.daemon.heap import reuse_large_buffers, set_survivors_aside, without_collections
+from duolog_runtime.daemon.tasks import announce, refuse_optimized_python, run_daemon
+from duolog_runtime.disk.executor import DiskExecutor, DiskThreads, QuickDisk
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.system import IS_WINDOWS
-from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from duolog_runtime.version import VERSION
 
 if TYPE_CHECKING:
-    from .config import BrokerConfig
+    from .settings.broker_config import BrokerConfig
 
 _COMPILE: Final = (
     "the broker was not compiled, so it runs more slowly: install a C compiler and Python's "
@@ -79,8 +79,8 @@ async def serve(
     """Run a broker until `stop` is set. `on_listening` gets its addresses as keywords."""
     with without_collections():
         from .server.broker import Broker
-        from .server.logs.workers import JOURNAL
         from .storage.directory.text_files import CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE
+        from .storage.manager.workers import JOURNAL
 
     may_compile = not IS_WINDOWS and os.environ.get("DUOLOG_COMPILE") != "never"
     if may_compile and not is_compiled():

@@ -12,7 +12,7 @@ import aiohttp
 from yarl import URL
 
 from duolog_protocol.errors import Error
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from .errors import RegistryError
 from .schemas import Json

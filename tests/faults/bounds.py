@@ -32,7 +32,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from duolog import Error, ZkClient
-from duolog_runtime.heap import frozen_allocations, set_survivors_aside
+from duolog_runtime.daemon.heap import frozen_allocations, set_survivors_aside
 from tests.faults.small_disks import SmallDisks
 from tests.harness.clusters import BrokerCluster
 from tests.harness.ensembles import Ensemble, Zkserver

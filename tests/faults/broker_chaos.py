@@ -23,7 +23,7 @@ from aiokafka import AIOKafkaProducer
 
 from duolog import Admin, Consumer, NewTopic, Producer
 from duolog_cluster.launch.processes import Daemon, DaemonFailedError, kbroker, zkserver
-from duolog_runtime.tasks import first_of
+from duolog_runtime.daemon.tasks import first_of
 from kbroker.storage.directory.text_files import RECOVERY_POINT_FILE
 from tests.checkers.broker_faults import missed_faults
 from tests.checkers.broker_history import Delivery, History, LogRead, Stored, check

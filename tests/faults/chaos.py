@@ -42,7 +42,7 @@ from duolog_protocol.errors import (
     TopicAlreadyExistsError,
     TransportError,
 )
-from duolog_runtime.tasks import loop_factory
+from duolog_runtime.daemon.tasks import loop_factory
 from tests.checkers.broker_history import History, LogRead, Sent, Stored, check
 from tests.harness.waits import until, wait
 from tests.sim.violation import Violation

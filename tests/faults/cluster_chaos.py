@@ -53,7 +53,7 @@ from duolog.client_config import arguments_of
 from duolog.values import OffsetSpec
 from duolog_cluster.security.files import SecurityFiles
 from duolog_protocol.errors import Error
-from duolog_runtime.tasks import first_of
+from duolog_runtime.daemon.tasks import first_of
 from kbroker.storage.directory.text_files import HIGH_WATERMARK_FILE, RECOVERY_POINT_FILE
 from tests.checkers.broker_faults import RECORD_FAULTS, missed_faults
 from tests.checkers.broker_history import Commit, Delivery, History, LogRead, check

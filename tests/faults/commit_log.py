@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from duolog import Consumer, ConsumerRecord, TopicPartition
-from kbroker.groups.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
+from kbroker.groups.pure.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
 from tests.checkers.broker_history import Commit
 from tests.harness.waits import wait
 from tests.sim.violation import Violation

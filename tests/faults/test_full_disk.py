@@ -30,11 +30,11 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 from duolog_runtime.logs import RecordingLogger
-from kbroker.config import BrokerConfig
+from kbroker.controller import controller_link
 from kbroker.server.broker import Broker
-from kbroker.server.control import controller_link
+from kbroker.settings.broker_config import BrokerConfig
 from tests.harness.waits import until
 
 RECORDS = 12

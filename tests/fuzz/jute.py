@@ -17,15 +17,15 @@ import sys
 import tracemalloc
 from collections import Counter
 
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import JuteDecoder, JuteRequest
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 from tests.jute_support import connect_request, encode, request
 from tests.unit.protocol.zk.jute_samples import SAMPLES
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.core import ZkCore
 from zkserver.core.events import Append, ConnectionLost, Effect, MayApply, Received
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder, JuteRequest
+from zkserver.wire.zk_codec import REFUSED, Refusal
 
 BLOCK = 64
 """Number of inputs that share a random source. The memory is measured for the first of them."""

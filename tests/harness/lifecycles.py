@@ -1,6 +1,6 @@
 """Standings for tests that play the control plane of a broker."""
 
-from kbroker.controller.lifecycle import BrokerLifecycle, BrokerStage
+from kbroker.controller.pure.lifecycle import BrokerLifecycle, BrokerStage
 
 
 def serving(broker_epoch):

@@ -6,7 +6,7 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from kbroker.server.logs.log_manager import LogManager
+from kbroker.storage.manager.log_manager import LogManager
 
 
 def log_manager(

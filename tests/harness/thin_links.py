@@ -2,7 +2,7 @@
 
 import asyncio
 
-from duolog_runtime.connection import Link
+from duolog_runtime.net.connection import Link
 
 STEP_SECONDS = 0.05
 

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
-from duolog_runtime.tls_context import client_tls_context
+from duolog_runtime.security.tls_context import client_tls_context
 
 DATA = Path(__file__).resolve().parents[1] / "data" / "tls"
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
 
-from kbroker.partitions import fetch_session
-from kbroker.server.replication import follower_fetches
+from kbroker.replication import follower_fetches
+from kbroker.replication.pure import fetch_session
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from duolog import BlockingAdmin, BlockingConsumer, BlockingProducer, NewTopic, TopicPartition
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.system import full_path
 from tests.harness.waits import poll
 

@@ -22,12 +22,17 @@ from typing import TYPE_CHECKING, Final
 from duolog_protocol.errors import ConfigError, CorruptRecordError, DataDirectoryError
 from duolog_protocol.remedies import Command, ManualPage
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.config import HelpRequested, exit_on_config_error, load_config, not_overridden
-from duolog_runtime.disk import DiskThread
-from duolog_runtime.files import RealFiles
+from duolog_runtime.daemon.config import (
+    HelpRequested,
+    exit_on_config_error,
+    load_config,
+    not_overridden,
+)
+from duolog_runtime.daemon.tasks import announce, refuse_optimized_python, run_daemon
+from duolog_runtime.disk.executor import DiskThread
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import DaemonLogs, Logger
-from duolog_runtime.problems import SettingErrors
-from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
+from duolog_runtime.settings.problems import SettingErrors
 
 from .config import ServerConfig
 from .core.config import CoreConfig
@@ -183,7 +188,7 @@ def main() -> None:
         from .tools.cli import main as run_tool
 
         sys.exit(run_tool(words))
-    from duolog_runtime.properties import read_java_properties
+    from duolog_runtime.settings.properties import read_java_properties
 
     from .zoo_config import ZooSettings, unread_variables
 

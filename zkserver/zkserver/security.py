@@ -9,8 +9,8 @@ from random import Random
 
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
-from duolog_runtime.tls_context import PeerTls, ServerTls, StoreSecrets, TlsFiles
-from duolog_runtime.users_file import read_users
+from duolog_runtime.security.tls_context import PeerTls, ServerTls, StoreSecrets, TlsFiles
+from duolog_runtime.security.users_file import read_users
 
 from .access.auth import AuthProviders, AuthSettings
 from .access.sasl_digest import SaslUsers

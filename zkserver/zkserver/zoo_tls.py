@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from duolog_runtime.config import require
-from duolog_runtime.given import HIDDEN, Given
-from duolog_runtime.problems import SettingUsageError
-from duolog_runtime.text_files import read_secret
-from duolog_runtime.tls_context import VERSIONS, enabled_versions
+from duolog_runtime.daemon.config import require
+from duolog_runtime.security.tls_context import VERSIONS, enabled_versions
+from duolog_runtime.settings.given import HIDDEN, Given
+from duolog_runtime.settings.problems import SettingUsageError
+from duolog_runtime.settings.text_files import read_secret
 
 from .config import TlsOptions
 

@@ -19,7 +19,7 @@ from .calls import AdminCalls
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from duolog_runtime.sasl_client import TokenProvider
+    from duolog_runtime.security.sasl_client import TokenProvider
 
 
 class Admin:

@@ -40,7 +40,7 @@ async def set_password(
 
     Open connections of the user continue until their next login.
     """
-    from duolog_runtime.sasl_client import ITERATIONS, salted_password
+    from duolog_runtime.security.sasl_client import ITERATIONS, salted_password
 
     if not (password and isinstance(password, str)):
         raise ConfigError("password", password and "***", "must be a text that is not empty")

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from ..arguments import Headers
     from ..consumer.consumer import Consumer
     from ..consumer.readers import Reader
-    from ..core.accumulator import TopicQueues
-    from ..core.producer_batch import Header
     from ..producer.producer import Producer, RecordFuture
+    from ..producer.pure.accumulator import TopicQueues
+    from ..producer.pure.producer_batch import Header
 
 Outgoing = tuple[str, Any, Any, int | None, float | None, tuple["Header", ...]]
 """The topic, serialized value and key, partition, timestamp and headers of a record."""

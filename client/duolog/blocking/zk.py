@@ -9,12 +9,12 @@ from functools import partial
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from ..arguments import Names
-from ..core.zk_session import SessionState
-from ..core.zk_watches import WatchedEvent
 from ..executor import Executor
 from ..recipes.lock import Lock, lost_lock_error
 from ..serializers import is_async
 from ..zk.client import Transaction, ZkClient
+from ..zk.pure.session import SessionState
+from ..zk.pure.watches import WatchedEvent
 from .methods import arguments_of, blocking, direct
 from .wrapper import BlockingClient, in_thread
 

@@ -36,12 +36,12 @@ from duolog_protocol.errors import (
     broker_error,
 )
 from duolog_protocol.kafka.hello import kafka_hello
-from duolog_runtime.broker_login import log_in, tls_failure
-from duolog_runtime.connection import ClientLink, connect, new_scratch
-from duolog_runtime.name_lookup import prefer_next_address
+from duolog_runtime.net.connection import ClientLink, connect, new_scratch
+from duolog_runtime.net.name_lookup import prefer_next_address
+from duolog_runtime.security.broker_login import log_in, tls_failure
 
+from ..backoff import Backoff
 from ..clock import Clock
-from ..core.backoff import Backoff
 from ..lifecycle import stopped_error
 from ..owned_tasks import OwnedTasks
 from ..server_kind import KBROKER, WrongServerError, wrong_protocol, wrong_service

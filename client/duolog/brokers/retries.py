@@ -22,8 +22,8 @@ from duolog_protocol.errors import (
     TransportError,
 )
 
+from ..backoff import Backoff
 from ..clock import Clock
-from ..core.backoff import Backoff
 from .connection import ClusterSettings
 from .problems import FailureLog
 from .timers import Timers

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from duolog_protocol.errors import ConfigError
 
 if TYPE_CHECKING:
-    from duolog_runtime.sasl_client import Mechanism, TokenProvider
+    from duolog_runtime.security.sasl_client import Mechanism, TokenProvider
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 
@@ -54,7 +54,7 @@ def checked_security(
             sasl_mechanism=None if str(sasl_mechanism).upper() == "PLAIN" else sasl_mechanism,
         )
         return Security(ssl_context)
-    from duolog_runtime.sasl_client import MECHANISMS, OAuthBearer, password_mechanism
+    from duolog_runtime.security.sasl_client import MECHANISMS, OAuthBearer, password_mechanism
 
     name = str(sasl_mechanism).upper()
     if name not in MECHANISMS:

@@ -10,8 +10,8 @@ from typing import Final
 from duolog_protocol.errors import ConfigError
 
 from ..arguments import flag, names, plain
-from ..core.group_settings import GroupSettings
 from .connection import Address, ClusterSettings, parse_servers
+from .pure.group_settings import GroupSettings
 from .security import Security
 
 COMPRESSION_TYPES: Final[dict[str | None, int]] = {

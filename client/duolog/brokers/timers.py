@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from duolog_protocol.compiled import caused
-from duolog_runtime.connection import ClientLink
-from duolog_runtime.request_progress import RequestProgress
+from duolog_runtime.net.connection import ClientLink
+from duolog_runtime.net.request_progress import RequestProgress
 
 from ..clock import Clock
 

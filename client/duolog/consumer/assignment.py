@@ -9,10 +9,10 @@ from duolog_protocol.broker.broker_messages import EARLIEST_TIMESTAMP, LATEST_TI
 from duolog_protocol.types import TopicPartition
 
 from ..brokers.cluster_client import check_topic
-from ..core.cluster_metadata import ClusterMetadata
-from ..core.fetch_positions import PartitionPosition
-from ..core.new_topic_offsets import NewTopicOffsets
-from ..core.subscription import Subscription
+from ..brokers.pure.cluster_metadata import ClusterMetadata
+from .pure.fetch_positions import PartitionPosition
+from .pure.new_topic_offsets import NewTopicOffsets
+from .pure.subscription import Subscription
 
 
 class Origin(Enum):

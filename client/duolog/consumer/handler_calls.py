@@ -12,12 +12,12 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ..core.backlog import Job, QueuedRecord
-from ..core.fetch_positions import Decoder, deserialized, try_skip
-from ..core.retry_gate import NEVER_MS
 from ..executor import Executor
 from ..serializers import is_async
 from .deserializer_errors import DeserializerErrors
+from .pure.backlog import Job, QueuedRecord
+from .pure.fetch_positions import Decoder, deserialized, try_skip
+from .pure.retry_gate import NEVER_MS
 from .run_settings import RunSettings
 
 _CALLS: Final = ContextVar[object]("duolog handler", default=None)

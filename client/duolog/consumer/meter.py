@@ -15,8 +15,8 @@ from duolog_protocol.errors import Error
 from duolog_protocol.types import TopicPartition
 
 from ..brokers.offset_lookup import list_offsets
-from ..core.fetch_positions import PartitionPosition
 from ..values import ConsumerMetrics
+from .pure.fetch_positions import PartitionPosition
 from .record_source import RecordSource
 from .run_settings import RunCounts
 

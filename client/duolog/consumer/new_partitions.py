@@ -21,10 +21,10 @@ from duolog_protocol.types import TopicPartition
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.leader_calls import ask_leaders
 from ..brokers.offset_lookup import list_offsets, request_positions
+from ..brokers.pure.cluster_metadata import ClusterMetadata
 from ..brokers.retries import retry
-from ..core.cluster_metadata import ClusterMetadata
-from ..core.subscription import Subscription
 from .assignment import Assignment
+from .pure.subscription import Subscription
 
 
 class _Generation(NamedTuple):

@@ -1,7 +1,7 @@
 """Builds the parts of a `Consumer`, and starts and stops them in the right order.
 
 `fetcher` requests records in the background. `selection` changes the assigned partitions,
-`assignment` keeps them, and `core.fetch_positions` keeps the position in each. `record_source`
+`assignment` keeps them, and `pure.fetch_positions` keeps the position in each. `record_source`
 serves the calls for records, and `runner` serves `run`. `group_member` keeps the membership, and
 `commits` the group's offsets.
 """
@@ -19,15 +19,15 @@ from duolog_protocol.broker.broker_messages import BROKER_APIS, LATEST_TIMESTAMP
 from ..brokers.client_core import ClientCore
 from ..brokers.cluster_client import TopicUser
 from ..clock import request_ms
-from ..core.fetch_positions import NO_LIMIT
-from ..core.fetch_sizes import max_result_bytes
-from ..core.subscription import Subscription
 from ..errors import IllegalOperationError
 from ..values import Health
 from .assignment import Assignment, Origin
 from .hand_over import HandOver
 from .meter import Meter
 from .positions import Positions
+from .pure.fetch_positions import NO_LIMIT
+from .pure.fetch_sizes import max_result_bytes
+from .pure.subscription import Subscription
 from .readers import Reader
 from .record_source import RecordSource
 from .record_taker import Call, RecordTaker

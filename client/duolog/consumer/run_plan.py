@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any
 
 from ..arguments import one_name
+from ..brokers.pure.group_settings import GroupSettings
 from ..brokers.settings import at_least, one_of, random_source
-from ..core.group_settings import GroupSettings
-from ..core.job_queue import ORDERS, JobQueue, QueueSettings
-from ..core.retry_gate import RetryGate
 from ..errors import ConfigError
 from .deserializer_errors import DeserializerErrors
 from .handler_calls import HandlerCalls
+from .pure.job_queue import ORDERS, JobQueue, QueueSettings
+from .pure.retry_gate import RetryGate
 from .record_source import RecordSource
 from .run_settings import ExceptionClasses, RunCounts, RunSettings
 from .runner import Runner

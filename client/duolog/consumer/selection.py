@@ -9,9 +9,9 @@ from duolog_protocol.types import TopicPartition
 from ..arguments import Names, Partitions, listener_methods, names
 from ..arguments import partitions as as_partitions
 from ..brokers.cluster_client import check_topic
-from ..core.subscription import Subscription
 from ..values import ConsumerRebalanceListener
 from .assignment import Origin
+from .pure.subscription import Subscription
 from .record_source import RecordSource
 from .settings import ConsumerSettings
 

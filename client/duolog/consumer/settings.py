@@ -10,13 +10,13 @@ from typing import Any
 from duolog_protocol.errors import ConfigError
 
 from ..arguments import Names, names
+from ..brokers.pure.group_settings import GroupSettings
 from ..brokers.settings import ISOLATION_LEVELS, at_least, one_of, short_text, true_or_false
-from ..core.fetch_positions import NO_LIMIT, RESET_TIMESTAMPS, Decoder
-from ..core.group_settings import GroupSettings
 from ..errors import RecordDecodeError
 from ..serializers import WithContext, deserializing, is_awaited
 from ..values import ConsumerRecord
 from .fetcher import FetchSettings
+from .pure.fetch_positions import NO_LIMIT, RESET_TIMESTAMPS, Decoder
 from .run_settings import RunCounts
 
 Deserializer = Callable[[bytes], Any] | WithContext[Any] | None

@@ -39,15 +39,15 @@ from ..brokers.settings import (
     short_text,
 )
 from ..clock import Clock, request_ms
-from ..core.fetch_sizes import decoded_size, max_response_bytes, max_result_bytes
 from ..errors import IllegalOperationError, RecordDecodeError
 from ..values import Health
+from .pure.fetch_sizes import decoded_size, max_response_bytes, max_result_bytes
 from .share_session import FetchLimits, PartitionId, ShareSession
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from duolog_runtime.sasl_client import TokenProvider
+    from duolog_runtime.security.sasl_client import TokenProvider
 
 _OUTCOMES: Final = {
     "accept": share.ACCEPT,

@@ -16,16 +16,16 @@ from duolog_protocol.broker.partitioning import partition_for_key
 from duolog_protocol.errors import MessageTooLargeError
 
 from ..arguments import ArgumentTypeError, plain, time_ms
-from ..core.accumulator import Accumulator, TopicQueues
-from ..core.partition_queue import PartitionQueue
-from ..core.producer_batch import (
+from .appender import TIMESTAMP_END, Appender
+from .buffer_waiters import BufferWaiters
+from .pure.accumulator import Accumulator, TopicQueues
+from .pure.partition_queue import PartitionQueue
+from .pure.producer_batch import (
     BATCH_HEADER_BYTES,
     ESTIMATED_RECORD_OVERHEAD_BYTES,
     MAX_RECORD_OVERHEAD_BYTES,
     headers_size,
 )
-from .appender import TIMESTAMP_END, Appender
-from .buffer_waiters import BufferWaiters
 
 MAX_OPENED_UNSENT = 16
 """Number of batches that consecutive `send` calls may open before the event loop runs once."""

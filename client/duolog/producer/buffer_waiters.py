@@ -6,8 +6,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from ..core.accumulator import Accumulator
 from ..delivery_errors import BufferFullError
+from .pure.accumulator import Accumulator
 
 
 class BufferWaiters:

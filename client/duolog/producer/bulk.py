@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from duolog_protocol.errors import Error
 
 from ..arguments import exact_ms
-from ..core.producer_batch import Header, ProducerBatch
 from .producer import Producer
+from .pure.producer_batch import Header, ProducerBatch
 
 
 class RecordColumns(NamedTuple):

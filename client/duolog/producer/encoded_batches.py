@@ -13,8 +13,8 @@ from typing import NamedTuple
 from duolog_protocol.batches.batch_headers import HEADER_BYTES, TRANSACTIONAL_BIT
 from duolog_protocol.batches.records import encode_batch_header
 
-from ..core.producer_batch import ProducerBatch
 from .producer import Producer
+from .pure.producer_batch import ProducerBatch
 
 
 class EncodedRecords(NamedTuple):

@@ -1,7 +1,7 @@
 """Builds the parts of a `Producer`, and starts, flushes and stops them in the right order.
 
 `appender` adds a record to an open batch, and `batcher` opens new batches. The buffer of batches
-(`core.accumulator`) and `sender` handle only whole batches, never single records.
+(`pure.accumulator`) and `sender` handle only whole batches, never single records.
 """
 
 from __future__ import annotations
@@ -20,15 +20,13 @@ from ..brokers.client_core import ClientCore
 from ..brokers.cluster_client import TopicUser
 from ..brokers.problems import WARN_AFTER_MS, AwakeTimer
 from ..clock import within
-from ..core.accumulator import Accumulator
-from ..core.producer_batch import (
-    PendingFlush,
-)
 from ..lifecycle import stopped_error
 from ..values import ProducerMetrics
 from .appender import Appender
 from .batcher import Batcher
 from .buffer_waiters import BufferWaiters
+from .pure.accumulator import Accumulator
+from .pure.producer_batch import PendingFlush
 from .send_order import SendOrder
 from .sender import Sender
 from .settings import ProducerSettings

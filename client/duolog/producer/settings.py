@@ -14,8 +14,8 @@ from ..brokers.settings import (
     short_text,
     true_or_false,
 )
-from ..core.accumulator import AccumulatorSettings
-from ..core.producer_batch import BATCH_HEADER_BYTES
+from .pure.accumulator import AccumulatorSettings
+from .pure.producer_batch import BATCH_HEADER_BYTES
 from .sender import SenderSettings
 
 MAX_IN_FLIGHT_IDEMPOTENT = 5

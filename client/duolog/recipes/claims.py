@@ -15,11 +15,6 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from duolog.brokers.problems import LOG
-from duolog.core.backoff import Backoff
-from duolog.core.zk_watches import Watcher
-from duolog.owned_tasks import outcome
-from duolog.zk.client import SessionState, WatchedEvent, ZkClient
 from duolog_protocol.errors import (
     Error,
     NodeExistsError,
@@ -29,6 +24,12 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.types import EventType
 from duolog_protocol.zk.paths import name_of
+
+from ..backoff import Backoff
+from ..brokers.problems import LOG
+from ..owned_tasks import outcome
+from ..zk.client import SessionState, WatchedEvent, ZkClient
+from ..zk.pure.watches import Watcher
 
 T = TypeVar("T")
 LEAVE_SECONDS: Final = 1.0

@@ -11,10 +11,10 @@ import asyncio
 import struct
 from typing import Final, Generic, Self, TypeVar
 
-from duolog.arguments import flag, plain
-from duolog.zk.client import ZkClient
 from duolog_protocol.errors import BadVersionError, NoNodeError
 
+from ..arguments import flag, plain
+from ..zk.client import ZkClient
 from .claims import Pauses, asyncio_client, ensure_path
 from .once import Journal
 from .sharing import OpenBlocks

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from duolog.zk.client import ZkClient
 from duolog_protocol.errors import NoNodeError, SessionExpiredError, TransportError
 
+from ..zk.client import ZkClient
 from .lock import Lock
 
 T = TypeVar("T")

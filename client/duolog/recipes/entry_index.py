@@ -13,9 +13,10 @@ from contextlib import suppress
 from heapq import heappop, heappush
 from typing import Final, TypeVar
 
-from duolog.zk.client import ZkClient
 from duolog_protocol.types import EventType, Stat
 from duolog_protocol.zk.paths import name_of, parent_of
+
+from ..zk.client import ZkClient
 
 T = TypeVar("T")
 SEQUENCE_DIGITS: Final = 10

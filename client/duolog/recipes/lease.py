@@ -15,9 +15,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Self
 
-from duolog.zk.client import ZkClient
 from duolog_protocol.errors import ConfigError, Error, NoNodeError
 
+from ..zk.client import ZkClient
 from .claims import Pauses, asyncio_client
 from .lock import Lock
 

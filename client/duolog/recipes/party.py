@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import ClassVar, Self
 
-from duolog.core.zk_watches import Watcher
-from duolog.zk.client import SessionState, ZkClient
 from duolog_protocol.errors import Error, NoNodeError
 
+from ..zk.client import SessionState, ZkClient
+from ..zk.pure.watches import Watcher
 from .claims import Claim, Pauses, asyncio_client, ensure_path, finish, identifiers
 from .sharing import OpenBlocks
 

@@ -16,10 +16,10 @@ from contextlib import aclosing
 from copy import copy
 from typing import Any, Generic, Self, TypeVar
 
-from duolog.zk.client import ZkClient
 from duolog_protocol.errors import ConnectionClosedError, Error, NoNodeError
 from duolog_protocol.types import Stat
 
+from ..zk.client import ZkClient
 from .claims import Change, Pauses, asyncio_client
 
 State = TypeVar("State")

@@ -20,8 +20,8 @@ from duolog_protocol.errors import (
 from duolog_protocol.types import AddWatchMode, EventType, KeeperState, WatcherType
 from duolog_protocol.zk import zk_messages as zk
 
-from ..core.zk_watches import PersistentWatch, WatchedEvent
 from .keeper import SessionKeeper
+from .pure.watches import PersistentWatch, WatchedEvent
 
 MAX_BUFFERED_EVENTS: Final = 10_000
 _ENDS: Final[dict[KeeperState, type[Error]]] = {

@@ -14,7 +14,7 @@ from duolog_protocol.errors import ConfigError, Error, zk_error
 from duolog_protocol.native.framing import MAX_HEADER_BYTES
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.jute import jute_hello
-from duolog_runtime.connection import ClientLink, Reply
+from duolog_runtime.net.connection import ClientLink, Reply
 from duolog_runtime.version import VERSION
 
 from ..owned_tasks import outcome

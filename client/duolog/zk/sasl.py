@@ -14,7 +14,7 @@ from typing import Final
 
 from duolog_protocol.errors import AuthFailedError, ZkError, zk_error
 from duolog_protocol.zk.zk_messages import SASL, SaslToken
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 
 _REALM: Final = "zk-sasl-md5"
 _URI: Final = f"zookeeper/{_REALM}"

@@ -16,9 +16,9 @@ from duolog_protocol.types import OPEN_ACL_UNSAFE, CreateMode
 from duolog_protocol.zk import zk_messages as zk
 
 from ..arguments import Acls, acl_entries, flag, znode_version
-from ..core.zk_request_check import check_data
 from ..errors import IllegalOperationError
 from .keeper import SessionKeeper
+from .pure.request_check import check_data
 
 NO_TTL: Final = -1
 

@@ -17,8 +17,8 @@ from typing import Any, Final
 import shtab
 
 from duolog import Admin
-from duolog_runtime.config import help_text
-from kbroker.config import BrokerConfig
+from duolog_runtime.daemon.config import help_text
+from kbroker.settings.broker_config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 

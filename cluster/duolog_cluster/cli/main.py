@@ -107,7 +107,7 @@ def run_guarded(command: Callable[[], int]) -> int:
         from .interrupts import exit_on_interrupt
 
         with exit_on_interrupt():
-            from duolog_runtime.output import require_complete_writes
+            from duolog_runtime.daemon.output import require_complete_writes
 
             require_complete_writes()
             try:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from duolog_runtime.jaas import FILE_SETTING, read_sections
-from duolog_runtime.jvm_options import jvm_properties
+from duolog_runtime.settings.jaas import FILE_SETTING, read_sections
+from duolog_runtime.settings.jvm_options import jvm_properties
 
 
 def jaas_login(jvm_options: str, section: str) -> tuple[str, str] | None:

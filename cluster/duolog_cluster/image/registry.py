@@ -9,10 +9,10 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from duolog_runtime.config import is_injected, require
-from duolog_runtime.given import HIDDEN
-from duolog_runtime.problems import SettingUsageError
-from duolog_runtime.properties import may_protect
+from duolog_runtime.daemon.config import is_injected, require
+from duolog_runtime.settings.given import HIDDEN
+from duolog_runtime.settings.problems import SettingUsageError
+from duolog_runtime.settings.properties import may_protect
 
 from .jaas_logins import jaas_login
 

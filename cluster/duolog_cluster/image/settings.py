@@ -15,14 +15,14 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import is_injected, require
-from duolog_runtime.given import HIDDEN, Given, GivenSettings
-from duolog_runtime.jaas import FILE_SETTING
-from duolog_runtime.jvm_options import VARIABLES, jvm_properties
-from duolog_runtime.own_name import canonical_name
-from duolog_runtime.problems import SettingUsageError
-from duolog_runtime.properties import read_java_properties, unescaped
-from duolog_runtime.text_files import read_secret
+from duolog_runtime.daemon.config import is_injected, require
+from duolog_runtime.net.own_name import canonical_name
+from duolog_runtime.settings.given import HIDDEN, Given, GivenSettings
+from duolog_runtime.settings.jaas import FILE_SETTING
+from duolog_runtime.settings.jvm_options import VARIABLES, jvm_properties
+from duolog_runtime.settings.problems import SettingUsageError
+from duolog_runtime.settings.properties import read_java_properties, unescaped
+from duolog_runtime.settings.text_files import read_secret
 
 from .volumes import locate
 
@@ -150,7 +150,7 @@ def _has_unnamed_controller(found: GivenSettings) -> bool:
 
 
 def _add_cluster_id(found: GivenSettings, environ: Mapping[str, str], guesses: list[str]) -> None:
-    from kbroker.config import CLUSTER_ID
+    from kbroker.settings.broker_config import CLUSTER_ID
 
     for name in ("cluster.id", "kraft.cluster.id"):
         found.pop(name, None)

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final
 
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 MOVED: Final = ".moved-"
 """Follows the name of an original whose data has moved."""

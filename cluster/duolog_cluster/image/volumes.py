@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError, Error
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import Logger
 from duolog_runtime.system.mounts import is_in_memory, is_mount_point, lifetime_of, user_id
 

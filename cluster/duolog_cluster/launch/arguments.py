@@ -12,8 +12,14 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import converted, given_values, is_loopback, take_flag, whole_number
-from duolog_runtime.problems import SettingUsageError, UsageError
+from duolog_runtime.daemon.config import (
+    converted,
+    given_values,
+    is_loopback,
+    take_flag,
+    whole_number,
+)
+from duolog_runtime.settings.problems import SettingUsageError, UsageError
 
 from ..units import without_unit
 
@@ -82,7 +88,7 @@ def broker_fields(given: object) -> tuple[dict[str, Any], list[str]]:
 
     A value with the name of a field gets the type of that field. Raises ConfigError.
     """
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
 
     named, kept, texts = _named("broker_settings", given), {}, {}
     defaults = {each.name: each.default for each in fields(BrokerConfig)}
@@ -104,7 +110,7 @@ def converted_settings(
     """Like `broker_fields`, for Kafka's names and texts. `flags` of kbroker override them."""
     if not texts:
         return {}, []
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
     from kbroker.settings.kafka_config import KafkaSettings
 
     settings = KafkaSettings({k: v for k, v in texts.items() if k not in _OF_CONTAINERS})
@@ -131,7 +137,7 @@ def command_fields(
     """
     if not (overrides or flags):
         return {}, []
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
     from kbroker.settings.kafka_config import PREFIX, name_and_value
 
     texts = {kafka_name(x.partition("=")[0]): name_and_value("--override", x)[1] for x in overrides}
@@ -157,7 +163,7 @@ def _unserved_addresses(settings: Mapping[str, Any]) -> list[str]:
     """
     if not (text := settings.get("advertised_listeners")):
         return []
-    from kbroker.controller.listeners import parse_listeners
+    from kbroker.metadata.listeners import parse_listeners
 
     opened = parse_listeners("listeners", settings.get("listeners", ""))
     warnings = []
@@ -174,7 +180,7 @@ def _unserved_addresses(settings: Mapping[str, Any]) -> list[str]:
 
 def take_broker_flag(words: Sequence[str]) -> tuple[str, int]:
     """Return the result of `take_flag` for the settings of kbroker."""
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
 
     return take_flag((BrokerConfig,), words)
 
@@ -186,7 +192,7 @@ def variable_fields(environ: Mapping[str, str]) -> tuple[dict[str, Any], dict[st
     """
     if not any(name.startswith(("KBROKER_", "ZKSERVER_")) for name in environ):
         return {}, {}
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
     from kbroker.settings.kafka_config import PREFIX, separate
     from zkserver.config import ServerConfig
     from zkserver.core.config import CoreConfig

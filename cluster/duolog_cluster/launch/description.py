@@ -14,11 +14,11 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 if TYPE_CHECKING:
     from duolog import NewTopic
-    from kbroker.controller.listeners import NamedListener
+    from kbroker.metadata.listeners import NamedListener
 
 FIRST_GENERATED_ID: Final = 1001
 TEST_SETTINGS: Final = {"zookeeper_session_timeout_ms": 4_000, "log_reserve_bytes": 64 * 1024}
@@ -103,7 +103,7 @@ class ClusterDescription:
         """Return the listeners of the first broker, if the user has chosen any."""
         if not (text := self.broker_settings.get(setting)):
             return []
-        from kbroker.controller.listeners import parse_listeners
+        from kbroker.metadata.listeners import parse_listeners
 
         return list(parse_listeners(setting, text).values())
 

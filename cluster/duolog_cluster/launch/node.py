@@ -23,18 +23,18 @@ from typing import Any, Final
 
 from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.errors import Error
-from duolog_runtime.config import is_loopback, load_config, require
-from duolog_runtime.files import RealFiles, replace_durably
-from duolog_runtime.given import HIDDEN
+from duolog_runtime.daemon.config import is_loopback, load_config, require
+from duolog_runtime.disk.files import RealFiles, replace_durably
 from duolog_runtime.logs import DaemonLogs, Logger
-from duolog_runtime.name_lookup import is_local_address
-from duolog_runtime.problems import SettingErrors, SettingUsageError
-from kbroker.config import BrokerConfig, listener_security
+from duolog_runtime.net.name_lookup import is_local_address
+from duolog_runtime.settings.given import HIDDEN
+from duolog_runtime.settings.problems import SettingErrors, SettingUsageError
 from kbroker.security.settings import KafkaSecrets
-from kbroker.server.logs.metadata_file import METADATA_FILE
+from kbroker.settings.broker_config import BrokerConfig, listener_security
 from kbroker.settings.kafka_config import KafkaSettings
 from kbroker.storage.directory.loss_history import CONTINUITY_FILE
 from kbroker.storage.directory.reserve import release_if_full
+from kbroker.storage.manager.metadata_file import METADATA_FILE
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig

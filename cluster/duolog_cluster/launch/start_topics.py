@@ -35,8 +35,8 @@ async def create_topic_at(host: str, port: int, topic: NewTopic, wait_s: float) 
     """
     from duolog_protocol.broker import broker_messages as kb
     from duolog_protocol.error_codes import KafkaErrorCode as Code
-    from kbroker.controller.metadata_image import BrokerInfo
-    from kbroker.server.network.dialer import PLAIN_DIALER
+    from kbroker.metadata.metadata_image import BrokerInfo
+    from kbroker.network.dialer import PLAIN_DIALER
 
     clock = asyncio.get_running_loop().time
     end = clock() + wait_s

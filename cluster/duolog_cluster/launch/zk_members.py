@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
-from duolog_runtime.files import replace_durably
+from duolog_runtime.disk.files import replace_durably
 
 from ..ports import free_ports
 

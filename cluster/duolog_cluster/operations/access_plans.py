@@ -8,7 +8,7 @@ from ipaddress import ip_network
 
 from duolog import AclBinding, Admin, Error
 from duolog_protocol.broker import security_messages as sm
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from .plans import ChangePlan
 from .samples import calls_of

@@ -14,7 +14,7 @@ from typing import Final
 
 from duolog import Admin, AuthorizationError, Error, OffsetAndMetadata, TopicPartition
 from duolog.admin.any_group import SHARE, find_share_group, positions
-from duolog.core.finished_offsets import decoded
+from duolog.consumer.pure.finished_offsets import decoded
 from duolog.values import GroupDescription
 from duolog.zk.trees import for_all
 from duolog_protocol.error_codes import KafkaErrorCode

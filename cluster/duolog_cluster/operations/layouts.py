@@ -13,7 +13,7 @@ from typing import Final
 
 from duolog import Admin, Error
 from duolog.brokers.cluster_client import ClusterClient
-from duolog.core.cluster_metadata import ClusterMetadata
+from duolog.brokers.pure.cluster_metadata import ClusterMetadata
 from duolog.values import ClusterDescription
 from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest, MetadataResponse
 

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from duolog import Error
 from duolog_protocol.broker.classic_subscriptions import decode_assignment, decode_subscription
-from kbroker.coordinator_common.record_fields import UnreadableRecordError
-from kbroker.groups import offsets_topic_records as classic
-from kbroker.groups.consumers import records as consumers
-from kbroker.groups.shares import records as shares
+from kbroker.coordinator.pure.record_fields import UnreadableRecordError
+from kbroker.groups.pure import offsets_topic_records as classic
+from kbroker.groups.pure.consumers import records as consumers
+from kbroker.groups.pure.shares import records as shares
 
 _KINDS: Final[dict[int, tuple[str, Callable[[bytes], Any]]]] = {
     consumers.Key.GROUP_EPOCH: ("group epoch", lambda v: {"epoch": consumers.decode_epoch(v)[0]}),

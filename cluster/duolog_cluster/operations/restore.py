@@ -30,14 +30,14 @@ from duolog_protocol.errors import (
     UnknownTopicOrPartitionError,
     broker_error,
 )
-from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
-from kbroker.groups.committed_offsets import is_orphan
-from kbroker.groups.offsets_topic_records import (
+from kbroker.groups.pure.committed_offsets import is_orphan
+from kbroker.groups.pure.offsets_topic_records import (
     OffsetKey,
     OffsetValue,
     decode_record,
     stored_topic_id,
 )
+from kbroker.metadata.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 
 from .restore_plan import RecordStatus, RestorePlan, RestoreTarget
 from .samples import calls_of

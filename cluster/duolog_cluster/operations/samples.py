@@ -24,7 +24,7 @@ from duolog.admin.calls import AdminCalls
 from duolog.brokers.cluster_client import ClusterClient
 from duolog.brokers.coordinator_calls import Coordinators, GroupResult
 from duolog.brokers.offset_lookup import find_gaps, request_offsets
-from duolog.core.cluster_metadata import TopicInfo
+from duolog.brokers.pure.cluster_metadata import TopicInfo
 from duolog.values import (
     BrokerDescription,
     ClusterDescription,

@@ -15,11 +15,11 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.addresses import join_address
 from duolog_protocol.errors import Error
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
-from duolog_runtime.name_lookup import require_well_formed
+from duolog_runtime.net.name_lookup import require_well_formed
 from zkserver.storage.file_header import GROWTH_GUIDE
 from zkserver.zab.members import Member, parse_config
 

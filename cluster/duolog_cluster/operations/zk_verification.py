@@ -13,7 +13,7 @@ from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from duolog import Error, ZkClient
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
 
 from .phrases import reason_of

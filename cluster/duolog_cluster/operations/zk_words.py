@@ -16,7 +16,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.addresses import join_address
-from duolog_runtime.name_lookup import open_streams
+from duolog_runtime.net.name_lookup import open_streams
 
 if TYPE_CHECKING:
     from ssl import SSLContext

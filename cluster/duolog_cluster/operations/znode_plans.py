@@ -15,7 +15,7 @@ from typing import Final
 from duolog import Acl, Stat, ZkClient
 from duolog.zk.trees import for_all, levels
 from duolog_protocol.errors import BadVersionError, Error, NoAuthError, NoNodeError
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from .own_state import losses_of_znodes
 from .plans import ChangePlan

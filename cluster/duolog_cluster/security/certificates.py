@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.certificate_reading import original_datetime
 from duolog_runtime.clocks import RealClock
+from duolog_runtime.security.certificate_reading import original_datetime
 
 AUTHORITY_DAYS: Final = 3650
 DAYS: Final = 800

@@ -13,8 +13,8 @@ from duolog import AclBinding, Admin
 from duolog.brokers.security import PROTOCOLS
 from duolog.brokers.settings import one_of
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.problems import SettingUsageError
-from duolog_runtime.sasl_client import MECHANISMS
+from duolog_runtime.security.sasl_client import MECHANISMS
+from duolog_runtime.settings.problems import SettingUsageError
 from kbroker.security.settings import IAM
 
 from ..ports import free_ports
@@ -141,7 +141,7 @@ class ClusterAccess:
         return self._suite or current_suite()
 
     def _create_iam_account(self, suite: IamSuite) -> None:
-        from kbroker.access.iam import IamAccount
+        from kbroker.security.pure.iam import IamAccount
 
         from .iam import DEFAULT_REGION, IamIssuer, login_variables
 

@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog.client_config import arguments_of, read_properties
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.files import replace_durably
-from duolog_runtime.problems import UsageError
-from duolog_runtime.users_file import read_users
+from duolog_runtime.disk.files import replace_durably
+from duolog_runtime.security.users_file import read_users
+from duolog_runtime.settings.problems import UsageError
 
 if TYPE_CHECKING:
     from .certificates import Authority

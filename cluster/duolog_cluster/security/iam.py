@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from duolog.brokers.settings import one_of
 from duolog_runtime.clocks import RealClock
-from kbroker.access.iam import CONSTANT_FIELDS, IamAccount
+from kbroker.security.pure.iam import CONSTANT_FIELDS, IamAccount
 from kbroker.security.settings import IAM, KafkaSecrets
 
 from .files import MECHANISM

@@ -12,7 +12,7 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 PASSWORD_VARIABLE: Final = "DUOLOG_PASSWORD"
 _USER: Final = "sasl.username"
@@ -69,7 +69,7 @@ def broker_settings(
 ) -> dict[str, str]:
     """Return the settings of the connections to the brokers, with the password."""
     from duolog.client_config import TOKEN_URL
-    from duolog_runtime.text_files import read_secret
+    from duolog_runtime.settings.text_files import read_secret
 
     settings = _merged(flags, stored)
     if path := settings.pop(_PASSWORD_FILE, ""):
@@ -164,7 +164,7 @@ def zk_arguments(
 ) -> dict[str, Any]:
     """Return the credentials for `ZkClient`. `auth` has further identities of the flags."""
     from duolog.client_config import tls_context_of
-    from duolog_runtime.text_files import read_secret
+    from duolog_runtime.settings.text_files import read_secret
 
     given, merged = _zk_settings(flags), _zk_settings(stored)
     if _has_certificate(given):

@@ -16,7 +16,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from duolog_runtime.files import replace_durably
+from duolog_runtime.disk.files import replace_durably
 
 TRUST_VARIABLES: Final = ("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS")
 _CERTIFICATE: Final = re.compile(

@@ -13,16 +13,16 @@ from collections.abc import Callable
 from typing import Any, Final, Self
 
 from duolog import Admin, Consumer, Producer, ShareConsumer, ZkClient
-from duolog_cluster.testing.servers.inprocess_zk import ZkMember, new_zk_node
 from duolog_protocol.errors import Error
-from duolog_runtime.config import converted
+from duolog_runtime.daemon.config import converted
 from duolog_runtime.logs import RecordingLogger
 from duolog_runtime.version import VERSION
-from kbroker.config import BrokerConfig
 from kbroker.server.broker import Broker
+from kbroker.settings.broker_config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
+from ..testing.servers.inprocess_zk import ZkMember, new_zk_node
 from .disk import DiskFaults
 from .process_parts import DiskPace, SimExecutor
 from .world import SimMachine, SimWorld

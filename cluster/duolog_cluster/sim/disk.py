@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from duolog_runtime.files import Buffer, DirectoryLockedError
+from duolog_runtime.disk.files import Buffer, DirectoryLockedError
 
 from .call_faults import CallFault
 from .disk_nodes import (

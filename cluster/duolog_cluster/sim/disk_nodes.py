@@ -8,7 +8,7 @@ A simulated file has three parts: the content that readers see, the durable cont
 *pending* operations. These are the operations that are not yet synced; applied to the durable
 content, they give the content that readers see. No content is copied until a crash happens.
 
-A crash has the results that the file interface in `runtime/duolog_runtime/files.py` allows. It
+A crash has the results that the file interface in `runtime/duolog_runtime/disk/files.py` allows. It
 keeps, drops or *tears* each pending operation, independently of the others. A torn write reaches
 the disk only in part, and the rest of its range holds the old content, zeros or garbage. Bytes
 outside that range never change; SQLite calls this "powersafe overwrite".

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from duolog_runtime.disk import MAX_PENDING, DiskClosedError, DiskQueueFullError
+from duolog_runtime.disk.executor import MAX_PENDING, DiskClosedError, DiskQueueFullError
 
 from .scheduler import Scheduler
 

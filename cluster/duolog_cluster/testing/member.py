@@ -10,11 +10,11 @@ from duolog_protocol.errors import Error
 
 if TYPE_CHECKING:
     from duolog_runtime.logs import RecordingLogger
-    from kbroker.server.apis.share_apis import ShareApis
-    from kbroker.server.apis.transaction_apis import TransactionApis
+    from kbroker.apis.share_apis import ShareApis
+    from kbroker.apis.transaction_apis import TransactionApis
+    from kbroker.controller.cluster_control import ClusterControl
+    from kbroker.groups.group_coordinator import GroupCoordinator
     from kbroker.server.broker import Broker
-    from kbroker.server.control.cluster_control import ClusterControl
-    from kbroker.server.coordinators.group_coordinator import GroupCoordinator
 
     from .servers.inprocess_zk import ZkMember
     from .servers.server_thread import ServerThread

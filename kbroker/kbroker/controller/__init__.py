@@ -1,4 +1,7 @@
-"""The decisions of the controller and the cluster metadata, as functions without I/O.
+"""The control plane: all code of the broker that reads or writes ZooKeeper (duolog's zkserver).
 
-`server/control/` reads the znodes for these functions, and writes their results.
+`active_controller/` has the work of the elected controller, and `every_broker/` that of each
+broker. The modules at this level serve both.
+
+It may import `network` and the folders below that one; see the docstring of `kbroker`.
 """

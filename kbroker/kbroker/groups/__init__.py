@@ -1,5 +1,4 @@
-"""The group coordinator without I/O: classic, consumer and share groups, and committed offsets."""
+"""The group coordinator: members of classic, consumer and share groups, and committed offsets.
 
-from duolog_protocol.compiled import prefer_binaries
-
-prefer_binaries(__name__)
+It may import `coordinator` and the folders below that one; see the docstring of `kbroker`.
+"""

@@ -1,1 +1,4 @@
-"""The broker's TLS and SASL settings, and the key stores and password files that they name."""
+"""Logins, ACLs and quotas, with the key stores, password files and tokens that they need.
+
+It may import only `metadata`.
+"""

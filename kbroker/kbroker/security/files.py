@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.certificate_rules import Usage
 from duolog_runtime.logs import Logger
-from duolog_runtime.tls_context import StoreSecrets, TlsFiles, enabled_versions
-from duolog_runtime.users_file import read_users
+from duolog_runtime.security.certificate_rules import Usage
+from duolog_runtime.security.tls_context import StoreSecrets, TlsFiles, enabled_versions
+from duolog_runtime.security.users_file import read_users
 
-from ..access.users import Users
+from .pure.users import Users
 from .settings import KafkaSecrets, ListenerSecurity
 
 

@@ -9,7 +9,7 @@ from duolog_protocol.errors import ConfigError
 from duolog_protocol.tuples import NamedTuple
 
 if TYPE_CHECKING:
-    from ..access.iam import IamAccount
+    from .pure.iam import IamAccount
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")

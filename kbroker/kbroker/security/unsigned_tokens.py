@@ -13,7 +13,7 @@ from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..access.sasl import LoggedIn, LoginError
+from .pure.sasl import LoggedIn, LoginError
 from .settings import UnsignedTokenRules
 
 _MAX_LIFETIME_MS: Final = 1 << 42

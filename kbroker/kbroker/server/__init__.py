@@ -1,4 +1,7 @@
-"""The running broker: everything that uses sockets, timers, threads or ZooKeeper."""
+"""Starts and stops a broker, connects its parts, and reports its metrics.
+
+It may import every other folder, and none of them imports it.
+"""
 
 from duolog_protocol.compiled import prefer_binaries
 

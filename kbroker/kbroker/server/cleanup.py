@@ -1,8 +1,8 @@
 """Starts retention, and limits it and compaction to what all brokers agree on.
 
 Only the leader of a partition applies retention. A follower deletes the segments below the log
-start offset that it has got from its leader. The module `controller.cleanup_rules` has the rules
-for brokers whose defaults or clocks differ.
+start offset that it has got from its leader. The module `controller.pure.cleanup_rules` has the
+rules for brokers whose defaults or clocks differ.
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ from typing import Final
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 
-from ..config import TOPIC_DEFAULTS
-from ..controller.cleanup_rules import (
+from ..controller.controller_link import ControllerLink
+from ..controller.every_broker.broker_settings import BrokerSettings
+from ..controller.pure.cleanup_rules import (
     KEEP_ALL,
     MAX_SKEW_MS,
     PAUSED,
@@ -24,16 +25,15 @@ from ..controller.cleanup_rules import (
     clock_leads,
     is_compacted_early,
 )
-from ..controller.topic_names import INTERNAL_TOPICS
-from ..partitions.topic_config import TopicConfig
+from ..metadata.topic_config import TopicConfig
+from ..metadata.topic_names import INTERNAL_TOPICS
+from ..replication.links import ReplicationLinks
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from ..settings.broker_config import TOPIC_DEFAULTS
+from ..storage.manager.log_cleaner import LogCleaner
+from ..storage.manager.log_manager import LogManager
 from ..storage.retention import decide_retention
-from .control.controller_link import ControllerLink
-from .control.every_broker.broker_settings import BrokerSettings
-from .logs.log_cleaner import LogCleaner
-from .logs.log_manager import LogManager
-from .replication.links import ReplicationLinks
-from .replication.replica import Replica
-from .replication.replica_manager import ReplicaManager
 
 _MEASURE_MS: Final = 30_000
 """Interval in which clocks that disagree are measured again: that of zkserver may have changed."""

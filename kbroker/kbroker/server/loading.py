@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import BrokerNotAvailableError
 
-from ..controller.metadata_image import MetadataImage
-from ..controller.topic_names import INTERNAL_TOPICS
-from .network.requests import RequestContext
+from ..metadata.metadata_image import MetadataImage
+from ..metadata.topic_names import INTERNAL_TOPICS
+from ..network.requests import RequestContext
 
 if TYPE_CHECKING:
     from .later_apis import LaterApis
@@ -26,9 +26,14 @@ if TYPE_CHECKING:
 IDLE_SECONDS: Final = 1.0
 """Time after which a daemon loads the parts unasked, before an update can replace their files."""
 STEPS: Final = (
-    *("groups.classic.group", "groups.consumers.group", "groups.coordinator"),
-    *("server.coordinators.group_coordinator", "server.apis.group_apis"),
-    *("server.apis.transaction_apis", "server.apis.share_apis", "server.later_apis"),
+    "groups.pure.classic.group",
+    "groups.pure.consumers.group",
+    "groups.pure.coordinator",
+    "groups.group_coordinator",
+    "apis.group_apis",
+    "apis.transaction_apis",
+    "apis.share_apis",
+    "server.later_apis",
 )
 """Modules of kbroker in the order of their import."""
 

@@ -13,9 +13,9 @@ from typing import Final
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.tuples import NamedTuple
 
-from ..config import TOPIC_DEFAULTS, BrokerConfig
-from ..partitions.setting_types import INT64_MAX, Rule, rule_of_field
-from ..partitions.topic_config import RULES
+from ..metadata.setting_types import INT64_MAX, Rule, rule_of_field
+from ..metadata.topic_config import RULES
+from .broker_config import TOPIC_DEFAULTS, BrokerConfig
 from .kafka_settings import SYNONYMS, TABLE, Row
 
 _IN_LISTENERS: Final = ("host", "port", "advertised_host")

@@ -11,11 +11,11 @@ from typing import Final
 
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.given import HIDDEN
+from duolog_runtime.settings.given import HIDDEN
 
-from ..config import BrokerConfig, field_of, listener_security
-from ..partitions.setting_types import InvalidSettingError, UnknownSettingError, nearest_name
+from ..metadata.setting_types import InvalidSettingError, UnknownSettingError, nearest_name
 from ..security.settings import ListenerSecurity, address_limits
+from .broker_config import BrokerConfig, field_of, listener_security
 from .catalog import BrokerSetting, catalog
 from .kafka_settings import TABLE
 
@@ -84,7 +84,7 @@ def reloaded_listener(config: BrokerConfig, name: str, text: str) -> ListenerSec
 
 def check_stores(config: BrokerConfig, listener: ListenerSecurity) -> None:
     """Raise ConfigError unless the listener can load its files as they are now. Blocks."""
-    from duolog_runtime.tls_context import server_tls_context
+    from duolog_runtime.security.tls_context import server_tls_context
 
     from ..security.files import tls_files
 

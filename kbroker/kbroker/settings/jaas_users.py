@@ -10,12 +10,12 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.given import HIDDEN
-from duolog_runtime.jaas import FILE_SETTING, LoginModule, users_of
-from duolog_runtime.problems import SettingErrors, SettingUsageError
+from duolog_runtime.settings.given import HIDDEN
+from duolog_runtime.settings.jaas import FILE_SETTING, LoginModule, users_of
+from duolog_runtime.settings.problems import SettingErrors, SettingUsageError
 
-from ..config import BrokerConfig, listener_security
 from ..security.settings import KafkaSecrets
+from .broker_config import BrokerConfig, listener_security
 
 PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
 OAUTH_MODULE: Final = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"

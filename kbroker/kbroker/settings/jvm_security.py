@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from duolog_runtime.given import HIDDEN, GivenSettings
-from duolog_runtime.jaas import FILE_SETTING
-from duolog_runtime.problems import SettingErrors, SettingUsageError
-from duolog_runtime.properties import may_protect
+from duolog_runtime.settings.given import HIDDEN, GivenSettings
+from duolog_runtime.settings.jaas import FILE_SETTING
+from duolog_runtime.settings.problems import SettingErrors, SettingUsageError
+from duolog_runtime.settings.properties import may_protect
 
-from ..config import listener_security
 from ..security.settings import split
+from .broker_config import listener_security
 
 if TYPE_CHECKING:
-    from ..config import BrokerConfig
+    from .broker_config import BrokerConfig
 
 _ALLOWED_URLS: Final = "org.apache.kafka.sasl.oauthbearer.allowed.urls"
 _OF_CLIENTS: Final = (

@@ -11,8 +11,8 @@ from typing import Final
 
 from duolog_protocol.tuples import NamedTuple
 
-from ..config import field_of
 from ..security.settings import split
+from .broker_config import field_of
 
 SECURE_PROTOCOLS: Final = frozenset({"SSL", "SASL_SSL", "SASL_PLAINTEXT"})
 

@@ -11,12 +11,12 @@ from contextlib import suppress
 from typing import Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.given import HIDDEN
-from duolog_runtime.jaas import FILE_SETTING, LoginModule
-from duolog_runtime.problems import SettingUsageError
+from duolog_runtime.settings.given import HIDDEN
+from duolog_runtime.settings.jaas import FILE_SETTING, LoginModule
+from duolog_runtime.settings.problems import SettingUsageError
 
-from ..config import BrokerConfig, has_key_set, listener_security
 from ..security.settings import KafkaSecrets, UnsignedTokenRules
+from .broker_config import BrokerConfig, has_key_set, listener_security
 from .jaas_users import OAUTH_MODULE, Inline, JaasFile
 
 _PREFIX: Final = "unsecuredValidator"

@@ -11,6 +11,9 @@ To follow a record, read:
 
 The folders group the other subjects: `state/`, `compaction/`, `repair/` and `directory/`. They are
 not layers, because `log` and `recovery` import from them. FORMAT.md describes the bytes.
+
+`manager/` runs this code in threads, and may import `metadata`. The rest uses no event loop, and
+imports no other folder of the broker.
 """
 
 from duolog_protocol.compiled import prefer_binaries

@@ -7,20 +7,21 @@ function `delete_hidden` removes the segments below it. Between them, the caller
 checkpoint of log start offsets, once for many logs.
 
 Both functions are generators that pause at each blocking call (see the module
-`duolog_runtime.steps`). During these pauses, the log serves appends and reads. The caller runs
+`duolog_runtime.disk.steps`). During these pauses, the log serves appends and reads. The caller runs
 each phase as `LogJob.RETENTION`.
 """
 
 from __future__ import annotations
 
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage.flush import sync_if_present
-from kbroker.storage.log import Log
-from kbroker.storage.log_types import NO_ROOM, DeletedSegment, unless_no_room
-from kbroker.storage.maintenance import LogJob
-from kbroker.storage.removal import Reason
-from kbroker.storage.retention import decide_retention
-from kbroker.storage.state import producer_snapshot
+from duolog_runtime.disk.steps import Steps, blocking
+
+from .flush import sync_if_present
+from .log import Log
+from .log_types import NO_ROOM, DeletedSegment, unless_no_room
+from .maintenance import LogJob
+from .removal import Reason
+from .retention import decide_retention
+from .state import producer_snapshot
 
 
 def hide_expired(log: Log, *, high_watermark: int, wall_ms: int) -> Steps[Reason | None]:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 # ---- files whose names begin with an offset -----------------------------------------------------
 

@@ -17,11 +17,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from duolog_runtime.files import Buffer, File, Files
-from kbroker.storage.directory.journal import ENTRY, TokenFile
-from kbroker.storage.file_names import PARTITION_METADATA_FILE
-from kbroker.storage.log_types import NO_ROOM
-from kbroker.storage.segment import Segment
+from duolog_runtime.disk.files import Buffer, File, Files
+
+from .directory.journal import ENTRY, TokenFile
+from .file_names import PARTITION_METADATA_FILE
+from .log_types import NO_ROOM
+from .segment import Segment
 
 MAX_ENTRY_BYTES: Final = 64 * 1024
 """Maximum size of a journal entry. Copying more bytes costs as much as syncing the segment."""

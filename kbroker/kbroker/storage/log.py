@@ -35,14 +35,15 @@ from duolog_protocol.errors import (
     StorageError,
 )
 from duolog_runtime.descriptors import NO_DESCRIPTOR
-from duolog_runtime.files import Buffer, Files
-from duolog_runtime.steps import Steps, guarded, run_now
-from kbroker.storage.compaction.compaction import Compaction, Slice
-from kbroker.storage.compaction.compaction_plan import CompactionPlan
-from kbroker.storage.compaction.log_compactor import LogCompactor
-from kbroker.storage.directory.text_files import PartitionCheckpoints
-from kbroker.storage.flush import FlushTarget, Unsynced
-from kbroker.storage.log_types import (
+from duolog_runtime.disk.files import Buffer, Files
+from duolog_runtime.disk.steps import Steps, guarded, run_now
+
+from .compaction.compaction import Compaction, Slice
+from .compaction.compaction_plan import CompactionPlan
+from .compaction.log_compactor import LogCompactor
+from .directory.text_files import PartitionCheckpoints
+from .flush import FlushTarget, Unsynced
+from .log_types import (
     NO_ROOM,
     Checkpointed,
     DeletedSegment,
@@ -52,17 +53,17 @@ from kbroker.storage.log_types import (
     ProducerTracker,
     split_batches,
 )
-from kbroker.storage.maintenance import Claim, LogJob, Maintenance
-from kbroker.storage.memory_tail import MemoryTail, TailBudget
-from kbroker.storage.repair.damage import Damage, Expected
-from kbroker.storage.retention import SegmentInfo
-from kbroker.storage.segment import NO_TIMESTAMP, Segment
-from kbroker.storage.segment_list import SegmentList
-from kbroker.storage.state import producer_snapshot
-from kbroker.storage.state.aborted_index import AbortedIndex
-from kbroker.storage.state.epoch_cache import EpochCache
-from kbroker.storage.state.producer_restore import replay_control_batch
-from kbroker.storage.timestamps import (
+from .maintenance import Claim, LogJob, Maintenance
+from .memory_tail import MemoryTail, TailBudget
+from .repair.damage import Damage, Expected
+from .retention import SegmentInfo
+from .segment import NO_TIMESTAMP, Segment
+from .segment_list import SegmentList
+from .state import producer_snapshot
+from .state.aborted_index import AbortedIndex
+from .state.epoch_cache import EpochCache
+from .state.producer_restore import replay_control_batch
+from .timestamps import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP,
     LATEST_TIERED_TIMESTAMP,

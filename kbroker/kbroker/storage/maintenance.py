@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import TypeVar
 
-from duolog_runtime.steps import Steps, guarded
+from duolog_runtime.disk.steps import Steps, guarded
 
 T = TypeVar("T")
 

@@ -12,9 +12,10 @@ from operator import attrgetter
 
 from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.errors import CorruptRecordError
-from kbroker.storage.log_types import MAX_REGIONS, LogSlice, Region
-from kbroker.storage.scan import scan_headers
-from kbroker.storage.segment import Segment
+
+from .log_types import MAX_REGIONS, LogSlice, Region
+from .scan import scan_headers
+from .segment import Segment
 
 _POSITION_HINTS = 64
 _LOADED_INDEXES = 4

@@ -32,12 +32,13 @@ from struct import Struct
 
 from duolog_protocol.batches.batch_headers import HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchHeader
 from duolog_protocol.errors import CorruptRecordError
-from duolog_runtime.files import Files
-from duolog_runtime.steps import run_now
-from kbroker.storage import removal
-from kbroker.storage.compaction.segment_swap import complete_swaps
-from kbroker.storage.directory.text_files import PartitionCheckpoints, write_partition_metadata
-from kbroker.storage.file_names import (
+from duolog_runtime.disk.files import Files
+from duolog_runtime.disk.steps import run_now
+
+from . import removal
+from .compaction.segment_swap import complete_swaps
+from .directory.text_files import PartitionCheckpoints, write_partition_metadata
+from .file_names import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
     LEADER_EPOCHS_FILE,
@@ -50,21 +51,21 @@ from kbroker.storage.file_names import (
     own_files,
     segment_bases,
 )
-from kbroker.storage.index import MAX_RELATIVE_OFFSET
-from kbroker.storage.log import Log
-from kbroker.storage.log_types import Checkpointed, LogConfig, ProducerTracker, unless_no_room
-from kbroker.storage.memory_tail import TailBudget
-from kbroker.storage.removal import Reason
-from kbroker.storage.repair.salvage import valid_batches
-from kbroker.storage.repair.set_aside import Cause, SetAside, Tail
-from kbroker.storage.scan import WALK_CHUNK_BYTES, ReadProgress, read_batches, scan_headers
-from kbroker.storage.segment import Segment
-from kbroker.storage.state import checkpoint_format, epoch_cache, producer_snapshot
-from kbroker.storage.state.aborted_index import AbortedIndex
-from kbroker.storage.state.checkpoint_format import LogCheckpoint
-from kbroker.storage.state.epoch_cache import EpochCache
-from kbroker.storage.state.producer_restore import restore_producers
-from kbroker.storage.truncation import delete_batches
+from .index import MAX_RELATIVE_OFFSET
+from .log import Log
+from .log_types import Checkpointed, LogConfig, ProducerTracker, unless_no_room
+from .memory_tail import TailBudget
+from .removal import Reason
+from .repair.salvage import valid_batches
+from .repair.set_aside import Cause, SetAside, Tail
+from .scan import WALK_CHUNK_BYTES, ReadProgress, read_batches, scan_headers
+from .segment import Segment
+from .state import checkpoint_format, epoch_cache, producer_snapshot
+from .state.aborted_index import AbortedIndex
+from .state.checkpoint_format import LogCheckpoint
+from .state.epoch_cache import EpochCache
+from .state.producer_restore import restore_producers
+from .truncation import delete_batches
 
 _SEARCHED_BYTES = 16 * 1024 * 1024
 _MAX_OFFSET = (1 << 63) - 1

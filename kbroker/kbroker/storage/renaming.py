@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .file_names import PARTITION_METADATA_FILE
 

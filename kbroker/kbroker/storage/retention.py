@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from duolog_protocol.tuples import NamedTuple
-from kbroker.storage.removal import Reason
+
+from .removal import Reason
 
 UNLIMITED = -1
 _USUAL_LEAD_MS = 3_600_000

@@ -18,7 +18,7 @@ from duolog_protocol.batches.batch_headers import (
     read_header,
 )
 from duolog_protocol.checksums import crc32c
-from duolog_runtime.files import File
+from duolog_runtime.disk.files import File
 
 LOOKUP_CHUNK_BYTES = 4096
 WALK_CHUNK_BYTES = 64 * 1024

@@ -23,11 +23,12 @@ from duolog_protocol.batches.batch_headers import (
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.compiled import caused
 from duolog_protocol.errors import CorruptRecordError
-from duolog_runtime.files import Buffer, File, Files
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage import removal
-from kbroker.storage.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name
-from kbroker.storage.index import (
+from duolog_runtime.disk.files import Buffer, File, Files
+from duolog_runtime.disk.steps import Steps, blocking
+
+from . import removal
+from .file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from .index import (
     MAX_RELATIVE_OFFSET,
     OFFSET_ENTRY_BYTES,
     TIME_ENTRY_BYTES,
@@ -35,8 +36,8 @@ from kbroker.storage.index import (
     OffsetIndex,
     TimeIndex,
 )
-from kbroker.storage.removal import Reason
-from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
+from .removal import Reason
+from .scan import WALK_CHUNK_BYTES, scan_headers
 
 NO_TIMESTAMP: Final = -1
 # Compiled code knows the types of this module only.

@@ -9,13 +9,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
-from duolog_runtime.files import Files
-from kbroker.storage import removal
-from kbroker.storage.log_types import DeletedSegment
-from kbroker.storage.reader import SegmentReader
-from kbroker.storage.removal import Reason
-from kbroker.storage.retention import SegmentInfo
-from kbroker.storage.segment import NO_TIMESTAMP, Segment
+from duolog_runtime.disk.files import Files
+
+from . import removal
+from .log_types import DeletedSegment
+from .reader import SegmentReader
+from .removal import Reason
+from .retention import SegmentInfo
+from .segment import NO_TIMESTAMP, Segment
 
 
 def delete_segment(segment: Segment, reason: Reason) -> DeletedSegment:

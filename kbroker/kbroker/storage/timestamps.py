@@ -22,11 +22,12 @@ from duolog_protocol.broker.broker_messages import MAX_TIMESTAMP
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
-from kbroker.storage.segment import Segment
-from kbroker.storage.segment_list import SegmentList
+from duolog_runtime.disk.files import File
+from duolog_runtime.disk.steps import Steps, blocking
+
+from .scan import WALK_CHUNK_BYTES, scan_headers
+from .segment import Segment
+from .segment_list import SegmentList
 
 MAX_BATCHES_DECODED: Final = 8
 """Maximum number of batches that a search decodes in one segment."""

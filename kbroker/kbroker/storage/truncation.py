@@ -2,9 +2,9 @@
 
 A truncation syncs several files, and reads the batches after the last remaining checkpoint to
 restore the producer state. It is therefore a generator that passes its blocking calls to a thread
-(see the module `duolog_runtime.steps`). Until it ends, `Log.is_truncating` is set: the log returns
-no records, and the caller must neither append nor start a leader epoch. The caller checks that the
-log allows `LogJob.TRUNCATION`.
+(see the module `duolog_runtime.disk.steps`). Until it ends, `Log.is_truncating` is set: the log
+returns no records, and the caller must neither append nor start a leader epoch. The caller checks
+that the log allows `LogJob.TRUNCATION`.
 
 An empty file in the directory names the segments that a truncation deletes, so that recovery can
 tell an interrupted truncation from a lost segment.
@@ -21,16 +21,17 @@ from typing import TypeVar
 
 from duolog_protocol.errors import CorruptRecordError, DiskFullError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage.file_names import TRUNCATION_SUFFIX, file_name
-from kbroker.storage.log import Log
-from kbroker.storage.log_types import NO_ROOM, Checkpointed, DeletedSegment
-from kbroker.storage.removal import Reason
-from kbroker.storage.repair.set_aside import Cause, SetAside, Tail
-from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
-from kbroker.storage.segment import Segment
-from kbroker.storage.state import checkpoint_format, producer_snapshot
-from kbroker.storage.state.producer_restore import restore_producers
+from duolog_runtime.disk.steps import Steps, blocking
+
+from .file_names import TRUNCATION_SUFFIX, file_name
+from .log import Log
+from .log_types import NO_ROOM, Checkpointed, DeletedSegment
+from .removal import Reason
+from .repair.set_aside import Cause, SetAside, Tail
+from .scan import WALK_CHUNK_BYTES, scan_headers
+from .segment import Segment
+from .state import checkpoint_format, producer_snapshot
+from .state.producer_restore import restore_producers
 
 T = TypeVar("T")
 

@@ -1,1 +1,4 @@
-"""The transaction coordinator without I/O: transactional ids, their states and their records."""
+"""The transaction coordinator, its markers, and the check that a write belongs to a transaction.
+
+It may import `groups` and the folders below that one; see the docstring of `kbroker`.
+"""

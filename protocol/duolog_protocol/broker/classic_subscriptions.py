@@ -24,9 +24,8 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from duolog_protocol.types import TopicPartition
-
 from ..tuples import NamedTuple
+from ..types import TopicPartition
 from .fields import FieldReader
 
 PROTOCOL_TYPE: Final = "consumer"

@@ -82,9 +82,10 @@ class DeclaredApi(DerivedApi[Q, R]):
 
         `serves` lists the APIs of Kafka that have another key or name. With `has_throttle`, a
         layout that follows from the response's class begins with `throttle_time_ms`.
-        `kbroker.access.permissions` adds to `needs` the rules that need code. `refusal` returns the
-        response that reports (request, error code, text) for the whole request, because Kafka has
-        no general error response; the codec writes the code if the class has no such field.
+        `kbroker.security.pure.permissions` adds to `needs` the rules that need code. `refusal`
+        returns the response that reports (request, error code, text) for the whole request, because
+        Kafka has no general error response; the codec writes the code if the class has no such
+        field.
 
         `has_broker_form` says that one of those rules in code reserves some requests for brokers.
         """

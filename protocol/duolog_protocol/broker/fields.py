@@ -5,9 +5,11 @@ Such bytes are the subscriptions of group members, and the records of internal t
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from ..errors import DecodeError
+
+MAX_STRING_BYTES: Final = 0x7FFF
 
 
 class FieldReader:

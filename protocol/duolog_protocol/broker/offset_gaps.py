@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
-from duolog_protocol.batches.batch_headers import BatchHeader
+from ..batches.batch_headers import BatchHeader
 
 CEILING_STEP: Final = 1_000_000_000
 

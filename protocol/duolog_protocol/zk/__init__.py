@@ -1,4 +1,1 @@
-"""The two client protocols of zkserver, and the encoding of the transactions in its log.
-
-The protocols are ZooKeeper's (jute) and duolog's own (native).
-"""
+"""The messages of zkserver's two client protocols: ZooKeeper's (jute) and duolog's own (native)."""

@@ -10,7 +10,7 @@ from typing import Final
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from duolog_runtime.progress import ProgressTimer
+from duolog_runtime.net.progress import ProgressTimer
 
 from .requests import Next
 

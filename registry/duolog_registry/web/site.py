@@ -18,7 +18,7 @@ from aiohttp.typedefs import Middleware
 from duolog import AuthenticationFailedError, AuthorizationError, GroupIdNotFoundError
 from duolog_protocol import errors
 from duolog_protocol.addresses import join_address, split_address
-from duolog_runtime.listening import listen_on_host, listen_on_ipv6_loopback, port_of
+from duolog_runtime.net.listening import listen_on_host, listen_on_ipv6_loopback, port_of
 from duolog_runtime.system.python_child import ChildStartError
 
 from ..child_process import ChildFailedError

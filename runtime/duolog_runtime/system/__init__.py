@@ -3,6 +3,8 @@
 This module has the calls for files, clocks, limits and sockets. Those for processes, signals and
 the keyboard have modules of their own. The folder `windows` calls Windows' C interface where
 Python offers too little.
+
+It imports no other folder of the runtime.
 """
 
 from __future__ import annotations

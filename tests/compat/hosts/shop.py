@@ -5,7 +5,11 @@ import sys
 from duolog import BlockingConsumer, BlockingProducer, Error
 
 CLUSTER = {"security": "SASL_SSL", "topics": {"orders": 1}}
-_COMPILED = ("duolog.core.accumulator", "duolog_protocol.native.schema", "kbroker.storage.log")
+_COMPILED = (
+    "duolog.producer.pure.accumulator",
+    "duolog_protocol.native.schema",
+    "kbroker.storage.log",
+)
 
 
 def work(cluster):

@@ -42,7 +42,8 @@ HOSTS = (
     Host("patch.dict", first=_RESTORED),
     Host("patch.dict after duolog", first=f"from duolog import Admin\n{_RESTORED}"),
     Host("typeguard", "python main.py", is_short=True,
-         first="import duolog, typeguard; typeguard.install_import_hook(['shop', 'duolog.core'])"),
+         first="import duolog, typeguard; typeguard.install_import_hook("
+               "['shop', 'duolog.producer.pure', 'duolog.consumer.pure'])"),
     Host("beartype",
          first="import duolog, beartype.claw; beartype.claw.beartype_package('shop')"),
     Host("Django", first="from django.conf import settings"),

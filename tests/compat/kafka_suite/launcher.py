@@ -3,9 +3,9 @@
 import sys
 
 from duolog_protocol.kafka import codec
-from kbroker.config import BrokerConfig
-from kbroker.server.control.every_broker.broker_settings import BrokerSettings
-from kbroker.server.network.authorizer import ConnectionAuthorizer
+from kbroker.controller.every_broker.broker_settings import BrokerSettings
+from kbroker.network.authorizer import ConnectionAuthorizer
+from kbroker.settings.broker_config import BrokerConfig
 from tests.compat.suites.launcher import import_packages, launch
 
 

@@ -9,7 +9,7 @@ import re
 
 import pytest
 
-from duolog_runtime.config import field_docs
+from duolog_runtime.daemon.config import field_docs
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 

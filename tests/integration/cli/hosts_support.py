@@ -21,11 +21,11 @@ from pathlib import Path
 from duolog import Admin, Error
 from duolog_cluster.cli.servers import console, registry, web_servers
 from duolog_cluster.operations.zk_words import ask
+from duolog_runtime.daemon.tasks import loop_factory
 from duolog_runtime.logs import DaemonLogs
-from duolog_runtime.name_lookup import open_streams
-from duolog_runtime.tasks import loop_factory
+from duolog_runtime.net.name_lookup import open_streams
 from kbroker.__main__ import serve as serve_broker
-from kbroker.config import BrokerConfig
+from kbroker.settings.broker_config import BrokerConfig
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig

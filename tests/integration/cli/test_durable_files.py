@@ -4,7 +4,7 @@ import os
 
 from duolog_cluster.launch.zk_members import keep_members
 from duolog_cluster.security.files import SecurityFiles
-from duolog_runtime.files import RealFile, RealFiles
+from duolog_runtime.disk.files import RealFile, RealFiles
 
 
 def test_each_file_is_synced_and_then_its_name(tmp_path, monkeypatch):

@@ -12,7 +12,7 @@ import pytest
 from duolog import Consumer, Producer, ShareConsumer
 from duolog_cluster.cli.admin.group_offsets import timestamp_of
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.metrics_http import labels
+from duolog_runtime.daemon.metrics_http import labels
 from kbroker.server.metrics.shares import share_rows
 
 from .shell_support import Shell

@@ -22,8 +22,8 @@ from duolog_cluster.launch.node import Node
 from duolog_cluster.launch.voters import client_addresses, controller_settings
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
-from duolog_runtime.given import GivenSettings
-from kbroker.config import listener_security
+from duolog_runtime.settings.given import GivenSettings
+from kbroker.settings.broker_config import listener_security
 from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness.ports import free_ports
 from tests.harness.waits import poll

@@ -15,7 +15,7 @@ import pytest
 
 from duolog_cluster.image import settings, start, volumes
 from duolog_protocol.errors import DataDirectoryError
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.system import mounts
 
 pytestmark = pytest.mark.linux("mounts")

@@ -9,7 +9,7 @@ import pytest
 
 from duolog import Admin, OffsetAndMetadata, TopicPartition, ZkClient
 from duolog.acls import READ_ACL_UNSAFE
-from duolog.core.finished_offsets import FinishedOffsets, decoded
+from duolog.consumer.pure.finished_offsets import FinishedOffsets, decoded
 from duolog_cluster.__main__ import main
 from duolog_cluster.testing.cluster import Cluster
 

@@ -15,7 +15,7 @@ from duolog import Admin, Consumer, ShareConsumer, ZkClient
 from duolog_cluster.cli.common.progress import progress
 from duolog_cluster.cli.records import committed_records
 from duolog_cluster.testing.cluster import Cluster
-from kbroker.controller.ceiling_znodes import RETURNS
+from kbroker.metadata.ceiling_znodes import RETURNS
 from kbroker.server.metrics.values import SUBJECTS
 from tests.harness.waits import until
 from tests.harness.web_client import Http, console_of

@@ -66,7 +66,7 @@ def test_errors_name_the_invalid_setting_and_its_rule(
 @pytest.mark.parametrize("module", ["zkserver", "kbroker"])
 @pytest.mark.slow
 def test_help_lists_every_setting(module: str) -> None:
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
     from zkserver.config import ServerConfig
     from zkserver.core.config import CoreConfig
 

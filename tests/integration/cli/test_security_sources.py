@@ -10,7 +10,7 @@ import pytest
 
 from duolog_cluster.launch.node import Node
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.own_name import canonical_name
+from duolog_runtime.net.own_name import canonical_name
 from kbroker import __main__ as kbroker_command
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings

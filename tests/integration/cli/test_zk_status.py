@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from duolog import Error, ZkClient
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli.zk.status import look
 from duolog_cluster.operations.health.zkservers import check_zkservers
@@ -19,12 +19,12 @@ from duolog_cluster.operations.zk_ensembles import find_separation
 from duolog_cluster.operations.zk_verification import ATTEMPTS
 from duolog_cluster.operations.zk_words import Reach, ask, state_of
 from duolog_cluster.testing.cluster import Cluster
-from duolog_protocol.zk.txns import LEVEL_LAST
 from tests.compat.zk import servers
 from tests.harness.ensembles import Ensemble
 from tests.harness.servers import free_places
 from tests.harness.tls_files import copy_tls_files
 from tests.harness.waits import until
+from zkserver.wire.txns import LEVEL_LAST
 
 SECONDS = 60
 QUICK = {"tick_ms": 200, "ping_interval_ms": 50, "sync_limit_ms": 500}

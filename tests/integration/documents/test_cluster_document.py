@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from duolog_cluster.testing.cluster import Cluster
-from duolog_runtime.config import load_config
-from kbroker.config import BrokerConfig
+from duolog_runtime.daemon.config import load_config
+from kbroker.settings.broker_config import BrokerConfig
 from tests.harness import ROOT
 from tests.harness.documents import blocks, commands
 from tests.harness.waits import until

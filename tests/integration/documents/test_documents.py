@@ -171,9 +171,9 @@ def test_the_examples_of_the_simulation_run() -> None:
 
 
 def test_every_setting_of_the_daemons_is_documented() -> None:
-    from duolog_runtime.config import field_docs
-    from kbroker.config import BrokerConfig
-    from kbroker.partitions.topic_config import TopicConfig, documentation, kafka_name
+    from duolog_runtime.daemon.config import field_docs
+    from kbroker.metadata.topic_config import TopicConfig, documentation, kafka_name
+    from kbroker.settings.broker_config import BrokerConfig
     from zkserver.config import ServerConfig
     from zkserver.core.config import CoreConfig
 

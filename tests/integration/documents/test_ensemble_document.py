@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_runtime.config import load_config
+from duolog_runtime.daemon.config import load_config
 from tests.harness.documents import blocks
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from duolog_cluster import extras
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.harness import ROOT
 from tests.harness.ports import free_ports
 from tests.harness.processes import StartError, kbroker
@@ -101,7 +101,7 @@ async def provoked(duolog, closed, monkeypatch):
     with monkeypatch.context() as patch, pytest.raises(PermissionError) as raised:
         # No mode of a directory stops root, who may run this test.
         denied = PermissionError(errno.EACCES, "Permission denied")
-        patch.setattr("duolog_runtime.files.os.makedirs", Mock(side_effect=denied))
+        patch.setattr("duolog_runtime.disk.files.os.makedirs", Mock(side_effect=denied))
         RealFiles().mkdir(str(duolog.scratch / "closed"))
     yield str(raised.value)
     with monkeypatch.context() as patch, pytest.raises(Error) as raised:

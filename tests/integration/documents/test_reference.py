@@ -12,8 +12,8 @@ from docs.tools.markdown import UndocumentedError, inline, prose, table
 
 import duolog
 from duolog_cluster import sim, testing
-from duolog_runtime.config import help_text
-from kbroker.config import BrokerConfig
+from duolog_runtime.daemon.config import help_text
+from kbroker.settings.broker_config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 

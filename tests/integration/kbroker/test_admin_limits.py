@@ -8,7 +8,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.admin_messages import NewPartitions
 from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.control.admin_queue import Job
+from kbroker.controller.admin_queue import Job
 from tests.unit.protocol.kafka.oracle import Codec
 
 from .support import connection, create

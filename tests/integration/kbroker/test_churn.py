@@ -1,6 +1,6 @@
 """Clients that come and go leave no cycles, which the daemons would never free.
 
-`duolog_runtime.heap` has the reason.
+`duolog_runtime.daemon.heap` has the reason.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pytest
 
 from duolog import Admin, Consumer, Producer, ShareConsumer, ZkClient
 from duolog_cluster.testing.cluster import Cluster
-from duolog_runtime.connection import Link
+from duolog_runtime.net.connection import Link
 
 pytestmark = pytest.mark.one_loop
 

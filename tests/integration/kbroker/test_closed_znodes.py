@@ -9,8 +9,8 @@ from duolog import ZkClient
 from duolog.acls import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, make_digest_acl
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import AuthFailedError, BadArgumentsError, NoAuthError
-from kbroker.config import BrokerConfig
-from kbroker.server.control.every_broker.zk_access import ZkAccess
+from kbroker.controller.every_broker.zk_access import ZkAccess
+from kbroker.settings.broker_config import BrokerConfig
 from kbroker.settings.kafka_config import KafkaSettings
 from zkserver.__main__ import serve
 from zkserver.config import FOUR_LETTER_WORDS, ServerConfig

@@ -9,7 +9,7 @@ import pytest
 from duolog import Admin, Producer
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import StorageError
-from duolog_runtime.file_pool import FilePool
+from duolog_runtime.disk.file_pool import FilePool
 from tests.harness.waits import until
 
 pytestmark = pytest.mark.one_loop

@@ -17,9 +17,9 @@ from duolog_protocol.broker.admin_messages import (
     OffsetForLeaderEpochRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_runtime.steps import run_now
-from kbroker.config import listener_security
-from kbroker.server.network.addresses import Addresses
+from duolog_runtime.disk.steps import run_now
+from kbroker.network.addresses import Addresses
+from kbroker.settings.broker_config import listener_security
 from tests.unit.client.sim_support import simulated
 from tests.unit.protocol.kafka.oracle import Codec
 

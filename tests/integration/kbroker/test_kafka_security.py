@@ -16,11 +16,11 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.broker_messages import FETCH, FetchRequest
 from duolog_protocol.errors import ClusterAuthorizationFailedError, SaslAuthRequiredError
 from duolog_runtime.clocks import ManualClock, RealClock
-from duolog_runtime.given import GivenSettings
+from duolog_runtime.settings.given import GivenSettings
 from kbroker.__main__ import serve
-from kbroker.server.network.addresses import possible_hosts
-from kbroker.server.network.dialer import dialer_of
-from kbroker.server.network.security_state import SecurityState
+from kbroker.network.addresses import possible_hosts
+from kbroker.network.dialer import dialer_of
+from kbroker.network.security_state import SecurityState
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness.ports import free_ports
@@ -110,7 +110,7 @@ async def test_an_empty_host_is_a_name_that_the_certificate_covers(
     tmp_path, monkeypatch, names, expected
 ):
     monkeypatch.setattr("socket.gethostname", lambda: "k0")
-    monkeypatch.setattr("duolog_runtime.own_name._canonical_names", {"k0": "k0.shop.svc"})
+    monkeypatch.setattr("duolog_runtime.net.own_name._canonical_names", {"k0": "k0.shop.svc"})
     path, clock = tmp_path / "own.pem", ManualClock()
     write_certificate(path, clock.wall_ms(), names=names)
     given = {"listeners": "SSL://:9093,PLAINTEXT://:9092", "ssl.keystore.location": str(path)}

@@ -5,7 +5,7 @@ import pytest
 from duolog import Admin
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import ConfigError
-from kbroker.config import BrokerConfig
+from kbroker.settings.broker_config import BrokerConfig
 
 
 async def test_a_client_gets_the_addresses_of_its_own_listener():

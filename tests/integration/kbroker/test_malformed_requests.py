@@ -16,7 +16,7 @@ import pytest
 
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.network.limited_log import MAX_LINES
+from kbroker.network.limited_log import MAX_LINES
 from tests.harness.waits import until
 from tests.unit.kbroker.server.network.kafka_support import (
     API_VERSIONS,

@@ -10,7 +10,7 @@ import pytest
 
 from duolog import Admin, NewTopic, Producer, TopicPartition
 from duolog_cluster.testing.cluster import Cluster, Member
-from kbroker.controller.metadata_image import PartitionImage
+from kbroker.metadata.metadata_image import PartitionImage
 from tests.harness.waits import until
 
 from .support import values_in

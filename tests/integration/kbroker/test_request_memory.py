@@ -8,8 +8,8 @@ import pytest
 
 from duolog import Admin, NewTopic, Producer, QuotaEntity
 from duolog_cluster.testing.cluster import Cluster
-from kbroker.server.apis import produce_validator
-from kbroker.server.network import debtors, request_memory
+from kbroker.apis import produce_validator
+from kbroker.network import debtors, request_memory
 from tests.harness.waits import until, wait
 from tests.unit.kbroker.server.network.kafka_support import (
     API_VERSIONS,

@@ -13,7 +13,7 @@ from duolog import AclBinding, AclFilter, Admin, Consumer, NewTopic, Producer, Q
 from duolog_cluster.security.certificates import Authority
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
-from kbroker.server.network import password_logins
+from kbroker.network import password_logins
 from tests.harness.waits import until, wait
 
 SMALL = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
@@ -198,7 +198,7 @@ async def test_a_connection_logs_in_again_with_new_tokens():
 
 @pytest.mark.slow
 async def test_a_producer_that_missed_its_next_login_connects_again(monkeypatch):
-    monkeypatch.setattr("duolog_runtime.broker_login.RENEWAL_SHARE", 1000)
+    monkeypatch.setattr("duolog_runtime.security.broker_login.RENEWAL_SHARE", 1000)
     settings = {"connections_max_reauth_ms": 200}
     async with (
         Cluster(security="SASL_PLAINTEXT", topics={"t": 1}, broker_settings=settings) as cluster,

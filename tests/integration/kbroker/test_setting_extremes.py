@@ -10,8 +10,8 @@ import pytest
 from duolog import Consumer, Producer
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import ConfigError, Error
-from kbroker.config import BrokerConfig
-from kbroker.partitions.setting_types import range_of
+from kbroker.metadata.setting_types import range_of
+from kbroker.settings.broker_config import BrokerConfig
 
 pytestmark = pytest.mark.one_loop
 

@@ -5,7 +5,7 @@ import pytest
 from duolog import Admin, NewTopic
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import BrokerError
-from duolog_runtime.file_pool import FilePool
+from duolog_runtime.disk.file_pool import FilePool
 
 pytestmark = pytest.mark.one_loop
 

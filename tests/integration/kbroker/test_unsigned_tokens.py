@@ -7,10 +7,10 @@ import pytest
 from confluent_kafka import Producer
 
 from duolog_protocol.errors import ConfigError
-from kbroker.access.sasl import LoggedIn, LoginError
-from kbroker.config import listener_security, unsigned_token_rules
+from kbroker.security.pure.sasl import LoggedIn, LoginError
 from kbroker.security.settings import UnsignedTokenRules
 from kbroker.security.unsigned_tokens import check_unsigned
+from kbroker.settings.broker_config import listener_security, unsigned_token_rules
 from kbroker.settings.jaas_users import OAUTH_MODULE, PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness.ports import free_ports

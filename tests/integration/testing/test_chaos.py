@@ -21,7 +21,7 @@ from duolog_protocol.broker.group_messages import (
     PartitionResult,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.coordinators.transaction_markers import MarkerWriter
+from kbroker.transactions.transaction_markers import MarkerWriter
 from tests.harness.native import Batch, NativeClient
 from tests.harness.waits import poll
 

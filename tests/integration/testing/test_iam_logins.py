@@ -17,8 +17,8 @@ from duolog_cluster.security.iam_suite import current_suite
 from duolog_cluster.security.trust import with_usual_authorities
 from duolog_cluster.testing import BlockingCluster
 from duolog_protocol.errors import ConfigError
-from kbroker.access.iam import IamAccount
-from kbroker.config import BrokerConfig
+from kbroker.security.pure.iam import IamAccount
+from kbroker.settings.broker_config import BrokerConfig
 from tests.harness.waits import poll
 
 IAM = {"sasl_mechanism": "AWS_MSK_IAM"}

@@ -24,9 +24,9 @@ from duolog import ZkClient
 from duolog.acls import make_digest_acl
 from duolog_cluster.launch.processes import Daemon, DaemonFailedError, zkserver
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.disk import DiskThread
-from duolog_runtime.files import RealFiles
-from duolog_runtime.http_server import MAX_HEAD_BYTES
+from duolog_runtime.daemon.http_server import MAX_HEAD_BYTES
+from duolog_runtime.disk.executor import DiskThread
+from duolog_runtime.disk.files import RealFiles
 from tests.harness.tls_files import client_context, copy_tls_files
 from zkserver.config import FOUR_LETTER_WORDS, ServerConfig
 from zkserver.core.config import CoreConfig

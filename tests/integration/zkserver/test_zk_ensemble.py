@@ -12,7 +12,7 @@ from duolog_cluster.launch.processes import DaemonFailedError, ZkEnsemble, zkser
 from duolog_cluster.launch.zk_members import free_ports, members_in
 from duolog_cluster.operations.zk_words import Reach
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.unit.zkserver.tools_support import run
 from zkserver.storage.epoch_files import read_identity, write_identity
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.properties import read_entries
+from duolog_runtime.settings.properties import read_entries
 from tests.harness.originals import JAVA
 
 ENDS = ["\n", "\n", "\r\n", "\r"]

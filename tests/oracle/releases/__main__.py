@@ -19,9 +19,9 @@ from typing import Any
 from duolog_cluster.launch.processes import ProcessCluster
 from duolog_protocol.kafka.layouts import KAFKA_APIS
 from duolog_protocol.kafka.switched_off import SWITCHED_OFF
-from kbroker.controller.features import LACKING
-from kbroker.groups.group_config import SETTINGS
-from kbroker.partitions.topic_config import RULES
+from kbroker.metadata.features import LACKING
+from kbroker.metadata.group_config import SETTINGS
+from kbroker.metadata.topic_config import RULES
 from tests.compat.kafka.clients import CLIENTS
 from tests.compat.kafka.runs import run_client
 

@@ -13,7 +13,7 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.checkers.zk_records import Logged
 from tests.sim.zk.zk_history_world import logged
 from zkserver.storage.recovery import DataDirectory

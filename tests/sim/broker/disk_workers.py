@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 
 
 class DiskWorkers:

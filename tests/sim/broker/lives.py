@@ -20,9 +20,9 @@ from duolog_cluster.sim.call_faults import draw_call_fault
 from duolog_cluster.sim.disk import DiskFaults, PowerLoss, SimDisk
 from duolog_protocol.errors import StorageError
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller.metadata_image import (
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     DeletionOrder,
@@ -30,11 +30,11 @@ from kbroker.controller.metadata_image import (
     PartitionImage,
     TopicImage,
 )
-from kbroker.partitions.purgatory import Purgatory
-from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.logs.log_cleaner import LogCleaner
-from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
-from kbroker.server.replication.replica_manager import ReplicaManager
+from kbroker.metadata.topic_config import TopicConfig
+from kbroker.replication.pure.purgatory import Purgatory
+from kbroker.replication.replica_manager import ReplicaManager
+from kbroker.storage.manager.log_cleaner import LogCleaner
+from kbroker.storage.manager.log_manager import FAILED_SYNC_FILE
 from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.sim.failed_syncs import remove_failed_sync_file

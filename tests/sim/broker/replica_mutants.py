@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.partitions.fetch_session import FetchSession
-from kbroker.server.replication.followed_partition import FollowedPartition
-from kbroker.server.replication.follower_fetches import FollowerFetches
+from kbroker.replication.followed_partition import FollowedPartition
+from kbroker.replication.follower_fetches import FollowerFetches
+from kbroker.replication.pure.fetch_session import FetchSession
 from tests.sim.planted import Edit, by_name, mutant
 
 CI_SEEDS: Final = range(20)

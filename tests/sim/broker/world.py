@@ -22,11 +22,11 @@ from duolog_protocol.broker.broker_messages import FetchPartition, ProducePartit
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.steps import run_now
-from kbroker.config import BrokerConfig
-from kbroker.controller.metadata_image import DeletionOrder
-from kbroker.server.apis.partition_logs import PartitionLogs
-from kbroker.server.control.every_broker.broker_settings import BrokerSettings
+from duolog_runtime.disk.steps import run_now
+from kbroker.apis.partition_logs import PartitionLogs
+from kbroker.controller.every_broker.broker_settings import BrokerSettings
+from kbroker.metadata.metadata_image import DeletionOrder
+from kbroker.settings.broker_config import BrokerConfig
 from kbroker.storage.log import Log
 from kbroker.storage.maintenance import LogJob
 from kbroker.storage.truncation import truncate

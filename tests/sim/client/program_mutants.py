@@ -7,11 +7,11 @@ from typing import Final
 from duolog.consumer.assignment import Assignment
 from duolog.consumer.commits import Commits
 from duolog.consumer.hand_over import HandOver
+from duolog.consumer.pure.backlog import Backlog
+from duolog.consumer.pure.job_queue import JobQueue
+from duolog.consumer.pure.progress import Progress
+from duolog.consumer.pure.retry_gate import RetryGate
 from duolog.consumer.selection import Selection
-from duolog.core.backlog import Backlog
-from duolog.core.job_queue import JobQueue
-from duolog.core.progress import Progress
-from duolog.core.retry_gate import RetryGate
 from tests.sim.planted import Edit, Mutant, by_name, mutant
 
 from .call_world import CallWorld

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.server.logs.log_cleaner import LogCleaner
-from kbroker.server.replication import compaction_reports, purge_offsets
-from kbroker.server.replication.repair.replacements import Replacements
-from kbroker.server.replication.repair.replica_faults import ReplicaFaults
+from kbroker.replication import compaction_reports, purge_offsets
+from kbroker.replication.repair.replacements import Replacements
+from kbroker.replication.repair.replica_faults import ReplicaFaults
 from kbroker.storage.compaction.log_compactor import LogCompactor
+from kbroker.storage.manager.log_cleaner import LogCleaner
 from tests.sim.planted import Edit, Mutant, by_name, mutant
 
 _NO_NEW_COPY: Final = Edit(

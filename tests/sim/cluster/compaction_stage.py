@@ -15,7 +15,7 @@ from typing import Any
 from duolog import Error, NewTopic, Producer, TopicPartition
 from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.errors import RequestTimeoutError
-from kbroker.controller.metadata_image import PartitionImage
+from kbroker.metadata.metadata_image import PartitionImage
 from tests.sim.violation import Violation
 
 from .clients import CONNECTION

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.controller import leader_election
-from kbroker.server.replication import answer_applier
-from kbroker.server.replication.answer_applier import AnswerApplier
-from kbroker.server.replication.repair.log_repairs import LogRepairs
-from kbroker.server.replication.repair.set_aside_upkeep import SetAsideUpkeep
-from kbroker.server.replication.replica_roles import ReplicaRoles
+from kbroker.controller.pure import leader_election
+from kbroker.replication import answer_applier
+from kbroker.replication.answer_applier import AnswerApplier
+from kbroker.replication.repair.log_repairs import LogRepairs
+from kbroker.replication.repair.set_aside_upkeep import SetAsideUpkeep
+from kbroker.replication.replica_roles import ReplicaRoles
 from kbroker.storage import recovery
 from kbroker.storage.segment import Segment
 from tests.sim.planted import Edit, Mutant, by_name, mutant

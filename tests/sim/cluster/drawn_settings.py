@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Any, Final
 from unittest import mock
 
-from kbroker.server.logs import log_cleaner
 from kbroker.storage.compaction import compaction_plan
+from kbroker.storage.manager import log_cleaner
 
 DEFAULT: Final = None
 CHOICES: Final[dict[str, list[Any]]] = {

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.controller.planned_moves import PlannedMoves
-from kbroker.partitions.handover import Handover
-from kbroker.partitions.partition import Partition
+from kbroker.controller.pure.planned_moves import PlannedMoves
+from kbroker.network.admission import Flow
+from kbroker.network.client_requests import Request
+from kbroker.replication.pure.handover import Handover
+from kbroker.replication.pure.partition import Partition
 from kbroker.server.controlled_shutdown import ControlledShutdown
-from kbroker.server.network.admission import Flow
-from kbroker.server.network.client_requests import Request
 from tests.sim.planted import Edit, by_name, mutant
 
 MUTANTS: Final = by_name(

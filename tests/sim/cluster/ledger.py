@@ -32,8 +32,8 @@ from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.steps import run_now
-from kbroker.server.replication.replica import Replica
+from duolog_runtime.disk.steps import run_now
+from kbroker.replication.replica import Replica
 from kbroker.storage.log import Log
 from tests.sim.violation import Violation
 

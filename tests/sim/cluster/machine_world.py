@@ -25,7 +25,7 @@ from duolog import Error, NewTopic, Producer, TopicPartition
 from duolog_cluster.sim import SimMachine
 from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.errors import AuthenticationFailedError
-from kbroker.server.network.dialer import Dialer
+from kbroker.network.dialer import Dialer
 from tests.sim.violation import Violation
 
 from .stage import Stage

@@ -5,28 +5,28 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kbroker.controller import leader_election, planning, reassignment
-from kbroker.controller.metadata_image import BrokerInfo
-from kbroker.partitions import truncation_rules
-from kbroker.partitions.fetch_session import FetchSession
-from kbroker.partitions.partition import Partition
-from kbroker.partitions.replica_health import Health
+from kbroker.controller.active_controller import znode_writer
+from kbroker.controller.active_controller.znode_writer import ZnodeWriter
+from kbroker.controller.every_broker.directory_generations import GenerationTracker
+from kbroker.controller.every_broker.isr_writer import IsrWriter
+from kbroker.controller.pure import leader_election, planning, reassignment
+from kbroker.controller.topic_changes import TopicChanges
+from kbroker.metadata.metadata_image import BrokerInfo
+from kbroker.replication import replica
+from kbroker.replication.answer_applier import AnswerApplier
+from kbroker.replication.followed_partition import FollowedPartition
+from kbroker.replication.follower_fetches import FollowerFetches
+from kbroker.replication.pure import truncation_rules
+from kbroker.replication.pure.fetch_session import FetchSession
+from kbroker.replication.pure.partition import Partition
+from kbroker.replication.pure.replica_health import Health
+from kbroker.replication.replica import Replica
+from kbroker.replication.replica_manager import ReplicaManager
+from kbroker.replication.replica_roles import ReplicaRoles
+from kbroker.replication.unassigned_logs import UnassignedLogs
 from kbroker.server import running_broker
-from kbroker.server.control.active_controller import znode_writer
-from kbroker.server.control.active_controller.znode_writer import ZnodeWriter
-from kbroker.server.control.every_broker.directory_generations import GenerationTracker
-from kbroker.server.control.every_broker.isr_writer import IsrWriter
-from kbroker.server.control.topic_changes import TopicChanges
-from kbroker.server.logs.log_manager import LogManager
-from kbroker.server.replication import replica
-from kbroker.server.replication.answer_applier import AnswerApplier
-from kbroker.server.replication.followed_partition import FollowedPartition
-from kbroker.server.replication.follower_fetches import FollowerFetches
-from kbroker.server.replication.replica import Replica
-from kbroker.server.replication.replica_manager import ReplicaManager
-from kbroker.server.replication.replica_roles import ReplicaRoles
-from kbroker.server.replication.unassigned_logs import UnassignedLogs
 from kbroker.storage import log_types
+from kbroker.storage.manager.log_manager import LogManager
 from tests.sim.planted import Edit, Mutant
 
 from . import disk_scenarios, scenarios
@@ -57,7 +57,8 @@ _mutant(
         "__init__",
         "self.appends_count = 0",
         "self.appends_count = 0; from kbroker.storage.truncation import truncate; "
-        "from duolog_runtime.steps import run_now; run_now(truncate(log, known_high_watermark))",
+        "from duolog_runtime.disk.steps import run_now; "
+        "run_now(truncate(log, known_high_watermark))",
     ),
 )
 _mutant(

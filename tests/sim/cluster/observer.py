@@ -14,7 +14,7 @@ from functools import partial
 
 from duolog_cluster.sim.cluster import SimCluster, SimMember
 from duolog_protocol.types import TopicPartition
-from kbroker.server.replication.replica import Replica
+from kbroker.replication.replica import Replica
 from zkserver.tree.datatree import Node
 
 from .ledger import Ledger, State

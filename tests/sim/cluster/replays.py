@@ -7,12 +7,13 @@ MemoryIsReplay   once all its batches have committed, a coordinator has the comm
 from __future__ import annotations
 
 from duolog_cluster.sim.cluster import SimMember
-from kbroker.groups.offsets_topic_records import KindKey, OffsetKey
-from kbroker.groups.replay import Replay
-from kbroker.groups.shares.group import ShareGroup
-from kbroker.groups.shares.records import PARTITION_KEY, decode_state, reader_of
-from kbroker.transactions import state_records
-from kbroker.transactions.transitions import PREPARED
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.groups.pure.offsets_topic_records import KindKey, OffsetKey
+from kbroker.groups.pure.offsets_topic_records import decode_record as decode_group_record
+from kbroker.groups.pure.shares.group import ShareGroup
+from kbroker.groups.pure.shares.records import PARTITION_KEY, decode_state, reader_of
+from kbroker.transactions.pure import state_records
+from kbroker.transactions.pure.transitions import PREPARED
 
 from .ledger import batches_of
 from .transaction_ledger import require
@@ -63,9 +64,9 @@ class Replays:
         require(stored == live, "MemoryIsReplay", self._member.name, "has", live, "not", stored)
 
 
-def _replayed(log, *decode):
+def _replayed(log, decode=decode_group_record):
     records = []
-    replay = Replay(records.append, *decode)
+    replay = Replay(records.append, decode)
     for _, batch in batches_of(log, 0, log.log_end_offset):
         replay.add(batch)
     while not replay.apply_some(1_000):

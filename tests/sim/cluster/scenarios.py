@@ -15,7 +15,7 @@ from unittest import mock
 
 from duolog import NewTopic, TopicPartition
 from duolog_cluster.sim import SimMachine
-from kbroker.partitions.partition import Partition
+from kbroker.replication.pure.partition import Partition
 from tests.sim.violation import Violation
 
 from .ledger import Ledger

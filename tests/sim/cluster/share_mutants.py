@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.groups.shares.progress import GroupProgress
-from kbroker.server.apis.share_record_apis import ShareRecordApis
-from kbroker.server.coordinators.share_partitions import SharePartition
-from kbroker.server.coordinators.share_states import ShareStates
-from kbroker.shares.delivery import Delivery
-from kbroker.shares.sessions import Session
-from kbroker.shares.window import Window
+from kbroker.apis.share_record_apis import ShareRecordApis
+from kbroker.groups.pure.shares.progress import GroupProgress
+from kbroker.shares.pure.delivery import Delivery
+from kbroker.shares.pure.sessions import Session
+from kbroker.shares.pure.window import Window
+from kbroker.shares.share_partitions import SharePartition
+from kbroker.shares.share_states import ShareStates
 from tests.sim.planted import Edit, by_name, mutant
 
 from .share_scenarios import deposed_leader_is_asked, member_hangs, replica_is_added

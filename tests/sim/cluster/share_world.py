@@ -24,8 +24,8 @@ from duolog.values import NewPartitions
 from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.broker.share_messages import ShareProgress
-from kbroker.groups.shares.progress import GroupProgress
-from kbroker.server.coordinators.share_fetches import DelayedShareFetch
+from kbroker.groups.pure.shares.progress import GroupProgress
+from kbroker.shares.share_fetches import DelayedShareFetch
 from kbroker.storage.repair.lost_offsets import LostOffsets
 from tests.checkers.share_ledger import ShareLedger
 from tests.sim.violation import Violation

@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 from duolog import Admin, Error, NewTopic, TopicPartition
 from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
-from kbroker.server.replication.replica import Replica
+from kbroker.replication.replica import Replica
 
 from .clients import CONNECTION, Clients
 from .disks import Disks

@@ -13,8 +13,8 @@ from contextlib import closing
 from typing import Any, Final
 
 from duolog import TopicPartition
-from kbroker.groups.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
-from kbroker.server.replication.replica import Replica
+from kbroker.groups.pure.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
+from kbroker.replication.replica import Replica
 from tests.checkers.replica_state import State, difference, state_of
 from tests.sim.violation import Violation
 

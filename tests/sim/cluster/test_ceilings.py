@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from duolog import RecordExpiredError
-from kbroker.controller.ceiling_znodes import ceilings_path
+from kbroker.metadata.ceiling_znodes import ceilings_path
 
 from . import by_hand
 from .clients import CONNECTION

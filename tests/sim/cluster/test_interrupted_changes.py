@@ -27,7 +27,7 @@ from duolog_protocol.errors import (
     ConnectionLostError,
     TransportError,
 )
-from kbroker.server.control.active_controller.partition_control import _RequestedChanges
+from kbroker.controller.active_controller.partition_control import _RequestedChanges
 
 
 def error_of(story):

@@ -6,8 +6,8 @@ import pytest
 
 from duolog import NewTopic
 from duolog_cluster.operations.cluster_state import read_state
-from kbroker.controller import znodes
-from kbroker.controller.absences import Absences
+from kbroker.controller.pure.absences import Absences
+from kbroker.metadata import znodes
 from tests.sim.violation import Violation
 
 from .machine_world import TOPIC, MachineStage, MachineWorld

@@ -6,7 +6,7 @@ from duolog import NewTopic, TopicPartition
 from duolog_cluster.operations.members import unregister_broker
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, ConnectionLostError
-from kbroker.server.control.znode_reader import ZnodeReader
+from kbroker.controller.znode_reader import ZnodeReader
 
 from .stage import Stage
 

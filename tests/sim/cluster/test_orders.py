@@ -5,7 +5,7 @@ import pytest
 from duolog import NewTopic, TopicPartition
 from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies, read_copy
-from kbroker.controller import deletion_orders
+from kbroker.controller.pure import deletion_orders
 
 from .clients import CONNECTION
 from .disaster_world import TOPIC

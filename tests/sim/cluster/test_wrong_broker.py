@@ -8,7 +8,7 @@ from duolog import TopicPartition
 from duolog_cluster.operations.throttles import set_throttle
 from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.errors import ConfigError
-from kbroker.controller.cleanup_rules import PAUSED
+from kbroker.controller.pure.cleanup_rules import PAUSED
 
 from .clients import CONNECTION
 from .disaster_world import TOPIC

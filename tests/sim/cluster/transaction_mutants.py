@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import Final
 
 from duolog.consumer.commits import Commits
-from duolog.core.partition_queue import PartitionQueue
+from duolog.producer.pure.partition_queue import PartitionQueue
 from duolog.producer.transactions import Transactions
-from kbroker.coordinator_common.record_writer import RecordWriter
-from kbroker.groups.classic.group import ClassicGroup
-from kbroker.groups.committed_offsets import CommittedOffsets
-from kbroker.groups.pending_values import PendingValues
-from kbroker.groups.replay import Replay
-from kbroker.partitions.producer_state import ProducerStates
-from kbroker.server.coordinators.transaction_coordinator import TransactionCoordinator
-from kbroker.server.coordinators.transaction_verifier import TransactionVerifier
-from kbroker.server.replication.replica import Replica
+from kbroker.coordinator.pure.pending_values import PendingValues
+from kbroker.coordinator.pure.record_writer import RecordWriter
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.groups.pure.classic.group import ClassicGroup
+from kbroker.groups.pure.committed_offsets import CommittedOffsets
+from kbroker.replication.replica import Replica
 from kbroker.storage import recovery
 from kbroker.storage.compaction.transactions import TransactionScan
-from kbroker.transactions import transitions
-from kbroker.transactions.coordinator import PartitionTransactions
+from kbroker.storage.pure.producer_state import ProducerStates
+from kbroker.transactions.pure import transitions
+from kbroker.transactions.pure.coordinator import PartitionTransactions
+from kbroker.transactions.transaction_coordinator import TransactionCoordinator
+from kbroker.transactions.transaction_verifier import TransactionVerifier
 from tests.sim.groups.classic_mutants import MUTANTS as GROUP_MUTANTS
 from tests.sim.planted import Edit, by_name, mutant
 

@@ -16,7 +16,7 @@ from duolog_cluster.sim.loop import PROCESS
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.connection import Response
 from duolog_protocol.errors import broker_error
-from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.net.connection import ClientLink, connect
 
 _SEND = ClientLink.send
 Answered = Callable[[Any], None]

@@ -38,12 +38,12 @@ from duolog import (
 )
 from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
-from kbroker.controller import znodes
-from kbroker.controller.features import SUPPORTED
-from kbroker.partitions import producer_state
-from kbroker.server.apis import transaction_apis
-from kbroker.server.replication.replica import Replica
-from kbroker.transactions import coordinator, transitions
+from kbroker.apis import transaction_apis
+from kbroker.metadata import znodes
+from kbroker.metadata.features import SUPPORTED
+from kbroker.replication.replica import Replica
+from kbroker.storage.pure import producer_state
+from kbroker.transactions.pure import coordinator, transitions
 
 from .drawn_settings import CHOICES, draw, drawn_early_threshold
 from .request_world import BROKER_SETTINGS, RECOVERY_SECONDS, RequestWorld

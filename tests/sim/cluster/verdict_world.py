@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 
 from duolog import TopicPartition
-from kbroker.controller.liveness import Death
+from kbroker.controller.pure.liveness import Death
 
 from .machine_world import MachineWorld
 

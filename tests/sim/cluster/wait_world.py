@@ -18,8 +18,8 @@ from typing import Final
 from duolog import NewTopic, TopicPartition
 from duolog_protocol.broker.broker_messages import PRODUCE, ProducePartition, ProduceRequest
 from duolog_protocol.errors import broker_error
-from duolog_runtime.connection import ClientLink
-from kbroker.coordinator_common.record_batches import encode_batch, record_ends
+from duolog_runtime.net.connection import ClientLink
+from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
 from tests.sim.violation import Violation
 
 from .handover_world import PlannedWorld

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kbroker.server.logs.log_manager import LogManager
 from kbroker.storage.compaction.compaction import Compaction
+from kbroker.storage.manager.log_manager import LogManager
 from tests.sim.planted import Edit, mutant
 from zkserver.storage.recovery import DataDirectory
 

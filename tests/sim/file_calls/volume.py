@@ -11,7 +11,7 @@ from typing import Final
 from duolog_cluster.image.volume_move import Attributes, VolumeMove
 from duolog_cluster.sim.call_faults import CallFault, FaultKind
 from duolog_cluster.sim.disk import PowerLoss, SimDisk
-from duolog_runtime.files import make_directory
+from duolog_runtime.disk.files import make_directory
 from kbroker.storage.directory.text_files import write_atomically
 from tests.sim.violation import Violation
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from kbroker.server.network.requests import Address
+from kbroker.network.requests import Address
 
 TOPIC: Final = "records"
 PARTITIONS: Final = 4

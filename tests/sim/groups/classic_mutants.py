@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.coordinator_common.record_writer import RecordWriter
-from kbroker.groups.classic.group import ClassicGroup
-from kbroker.groups.replay import Replay
-from kbroker.server.coordinators import internal_topic
-from kbroker.server.coordinators.group_coordinator import GroupCoordinator
+from kbroker.coordinator import internal_topic
+from kbroker.coordinator.pure.record_writer import RecordWriter
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.groups.group_coordinator import GroupCoordinator
+from kbroker.groups.pure.classic.group import ClassicGroup
 from kbroker.storage.compaction.offset_map import OffsetMap
 from tests.sim.planted import Edit, by_name, mutant
 

@@ -31,15 +31,15 @@ from duolog_protocol.broker.group_messages import OffsetFetchGroup, TopicPartiti
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerNotAvailableError, DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
-from kbroker.controller.metadata_image import MetadataImage, PartitionImage, TopicImage
-from kbroker.controller.topic_names import CONSUMER_OFFSETS
-from kbroker.coordinator_common.record_writer import TIMEOUT_ERRORS
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.settings import GroupSettings
-from kbroker.server.apis.group_apis import GroupApis
-from kbroker.server.coordinators.group_coordinator import GroupCoordinator
-from kbroker.server.coordinators.internal_topic import InternalTopic
-from kbroker.server.network.addresses import Addresses
+from kbroker.apis.group_apis import GroupApis
+from kbroker.coordinator.internal_topic import InternalTopic
+from kbroker.coordinator.pure.record_writer import TIMEOUT_ERRORS
+from kbroker.groups.group_coordinator import GroupCoordinator
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.metadata.metadata_image import MetadataImage, PartitionImage, TopicImage
+from kbroker.metadata.topic_names import CONSUMER_OFFSETS
+from kbroker.network.addresses import Addresses
+from kbroker.settings.pure.group_settings import GroupSettings
 from tests.sim.broker.lives import BROKER_ID, BrokerLives, Topic
 from tests.sim.violation import Violation
 

@@ -13,8 +13,8 @@ from duolog_protocol.broker import consumer_group_messages as cm
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.types import TopicPartition
-from kbroker.groups.classic.members import ClientIdentity
-from kbroker.groups.consumers.member import Partition, by_topic
+from kbroker.groups.pure.classic.members import ClientIdentity
+from kbroker.groups.pure.consumers.member import Partition, by_topic
 
 if TYPE_CHECKING:
     from .consumer_world import ConsumerGroupWorld

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from kbroker.groups.committed_offsets import CommittedOffsets
-from kbroker.groups.consumers import group
-from kbroker.groups.consumers.group import ConsumerGroup
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.group_store import GroupStore
+from kbroker.groups.pure.committed_offsets import CommittedOffsets
+from kbroker.groups.pure.consumers import group
+from kbroker.groups.pure.consumers.group import ConsumerGroup
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.groups.pure.group_store import GroupStore
 from tests.sim.planted import Edit, by_name, mutant
 
 SEEDS: Final = 300

@@ -23,16 +23,17 @@ from unittest import mock
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.clocks import ManualClock
-from kbroker.controller.features import SUPPORTED
-from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
-from kbroker.coordinator_common.record_writer import Batch
-from kbroker.coordinator_common.timers import Timers
-from kbroker.groups import group_store
-from kbroker.groups.consumers import steps
-from kbroker.groups.consumers.member import Partition
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.replay import Replay
-from kbroker.groups.settings import GroupSettings
+from kbroker.coordinator.pure.record_writer import Batch
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.coordinator.pure.timers import Timers
+from kbroker.groups.pure import group_store
+from kbroker.groups.pure.consumers import steps
+from kbroker.groups.pure.consumers.member import Partition
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.groups.pure.offsets_topic_records import decode_record
+from kbroker.metadata.features import SUPPORTED
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
+from kbroker.settings.pure.group_settings import GroupSettings
 from tests.sim.violation import Violation
 
 from .consumer_members import GROUP, SESSION_MS, ClassicProcess, Process
@@ -103,7 +104,7 @@ class ConsumerGroupWorld:
             on_decided=lambda: None,
             image=lambda: self.image,
         )
-        replay = Replay(self.coordinator.apply)
+        replay = Replay(self.coordinator.apply, decode_record)
         replay.add(b"".join(self._log))
         while not replay.apply_some(100):
             pass

@@ -11,8 +11,8 @@ from typing import Any
 
 from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_columns
-from kbroker.groups.group import Group
-from kbroker.groups.offsets_topic_records import (
+from kbroker.groups.pure.group import Group
+from kbroker.groups.pure.offsets_topic_records import (
     GroupKey,
     OffsetKey,
     decode_group_value,

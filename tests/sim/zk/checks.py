@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_cluster.sim.network import Link
-from duolog_protocol.quorum.quorum_messages import Notification
+from zkserver.wire.quorum_messages import Notification
 
 from .invariants import (
     CommittedByQuorum,

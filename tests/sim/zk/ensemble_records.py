@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from duolog_protocol.types import counter_of, epoch_of, make_zxid
-from duolog_protocol.zk.txns import zxid_of
+from zkserver.wire.txns import zxid_of
 
 
 def make_record(zxid: int, server_id: int, epoch: int, number: int) -> bytes:

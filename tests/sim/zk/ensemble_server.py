@@ -15,7 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_cluster.sim.network import Link
 from duolog_cluster.sim.process_parts import SimExecutor
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import counter_of, epoch_of, make_zxid
+from tests.sim.violation import Violation
+from zkserver.server.peer_disk import PeerDisk
+from zkserver.server.snapshot_taker import SnapshotTaker
+from zkserver.storage.recovery import DataDirectory
+from zkserver.storage.txnlog import LogOptions
+from zkserver.wire.quorum_messages import (
     Ack,
     AckEpoch,
     LeaderInfo,
@@ -26,13 +32,7 @@ from duolog_protocol.quorum.quorum_messages import (
     SnapshotBegin,
     UpToDate,
 )
-from duolog_protocol.types import counter_of, epoch_of, make_zxid
-from duolog_protocol.zk.txns import zxid_of
-from tests.sim.violation import Violation
-from zkserver.server.peer_disk import PeerDisk
-from zkserver.server.snapshot_taker import SnapshotTaker
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.txnlog import LogOptions
+from zkserver.wire.txns import zxid_of
 from zkserver.zab.epoch_ends import EpochEnds
 from zkserver.zab.peer import Peer
 from zkserver.zab.peer_events import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from duolog_cluster.sim.network import Link
-from duolog_protocol.quorum.quorum_messages import Proposal
+from zkserver.wire.quorum_messages import Proposal
 
 
 def describe(event: Any) -> str:

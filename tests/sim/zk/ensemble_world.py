@@ -27,9 +27,9 @@ from duolog_cluster.sim.disk import DiskFaults, PowerLoss
 from duolog_cluster.sim.network import Network, NetworkFaults
 from duolog_cluster.sim.scheduler import Scheduler
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.zk.txns import zxid_of
 from tests.sim.script import Script
 from tests.sim.violation import Violation
+from zkserver.wire.txns import zxid_of
 from zkserver.zab.peer_config import PeerConfig
 
 from .checks import Checks

@@ -15,10 +15,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from duolog_cluster.sim.network import Link
-from duolog_protocol.quorum.quorum_messages import NewLeader, NewLeaderAck, Notification, PeerState
 from duolog_protocol.types import epoch_of
-from duolog_protocol.zk.txns import zxid_of
 from tests.sim.violation import Violation
+from zkserver.wire.quorum_messages import NewLeader, NewLeaderAck, Notification, PeerState
+from zkserver.wire.txns import zxid_of
 
 from .ensemble_records import before_epoch, follows, last_zxid_of, tell
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_cluster.sim.network import Link
-from duolog_protocol.quorum.quorum_messages import (
+from zkserver.wire.quorum_messages import (
     Ack,
     AckEpoch,
     ChunkStored,
@@ -35,7 +35,7 @@ from duolog_protocol.quorum.quorum_messages import (
     Truncate,
     UpToDate,
 )
-from duolog_protocol.zk.txns import zxid_of
+from zkserver.wire.txns import zxid_of
 
 from .ensemble_records import count_up_to, follows, last_zxid_of
 from .invariants import Ensemble, Invariant

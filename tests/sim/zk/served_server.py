@@ -15,14 +15,6 @@ from duolog_cluster.sim.network import Link
 from duolog_cluster.sim.process_parts import SimClock, SimExecutor
 from duolog_protocol.codec import Piece
 from duolog_protocol.native.framing import frame_at
-from duolog_protocol.quorum.quorum_codec import (
-    MAX_PEER_FRAME_BYTES,
-    MAX_SMALL_FRAME_BYTES,
-    decode_message,
-    encode_message,
-)
-from duolog_protocol.quorum.quorum_messages import PEER_VERSION, Notification, PeerMessage
-from duolog_protocol.zk.txns import LEVEL_LAST
 from duolog_runtime.logs import RecordingLogger
 from tests.sim.violation import Violation
 from zkserver.core.config import CoreConfig
@@ -32,6 +24,14 @@ from zkserver.server.core_driver import DriverOptions
 from zkserver.server.ensemble_driver import EnsembleDriver
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.txnlog import LogOptions
+from zkserver.wire.quorum_codec import (
+    MAX_PEER_FRAME_BYTES,
+    MAX_SMALL_FRAME_BYTES,
+    decode_message,
+    encode_message,
+)
+from zkserver.wire.quorum_messages import PEER_VERSION, Notification, PeerMessage
+from zkserver.wire.txns import LEVEL_LAST
 from zkserver.zab.peer_config import PeerConfig
 
 if TYPE_CHECKING:

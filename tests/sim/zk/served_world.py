@@ -29,12 +29,8 @@ from duolog_cluster.sim.process_parts import DiskPace
 from duolog_cluster.sim.scheduler import Scheduler
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DiskFullError
-from duolog_protocol.quorum.quorum_messages import PEER_VERSION
 from duolog_protocol.types import ZXID_COUNTER_LAST
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import JuteDecoder
-from duolog_protocol.zk.txns import LEVEL_LAST, TxnKind, decode_txn, is_of_the_ensemble, zxid_of
 from tests.checkers.zk_history import check_history
 from tests.oracle.zk.workload import Workload
 from tests.sim.script import Script
@@ -42,6 +38,10 @@ from tests.sim.violation import Violation
 from zkserver.core.connection import Connection
 from zkserver.core.events import ConnectionLost, Received
 from zkserver.tree.session_tracker import Session
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder
+from zkserver.wire.quorum_messages import PEER_VERSION
+from zkserver.wire.txns import LEVEL_LAST, TxnKind, decode_txn, is_of_the_ensemble, zxid_of
 from zkserver.zab.members import Member, config_data
 from zkserver.zab.peer_config import PeerConfig
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from duolog_cluster.sim.network import Link
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import epoch_of
+from zkserver.wire.quorum_messages import (
     Commit,
     NewLeader,
     Proposal,
@@ -14,8 +15,7 @@ from duolog_protocol.quorum.quorum_messages import (
     Truncate,
     UpToDate,
 )
-from duolog_protocol.types import epoch_of
-from duolog_protocol.zk.txns import zxid_of
+from zkserver.wire.txns import zxid_of
 
 from .ensemble_records import last_zxid_of
 from .invariants import Ensemble, Invariant

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from duolog_cluster.sim.disk import SimDisk
-from duolog_runtime.files import make_directory
+from duolog_runtime.disk.files import make_directory
 from tests.sim.script import Script
 from tests.sim.violation import Violation
 from zkserver.storage.file_header import Identity, write_small_file

@@ -10,9 +10,6 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import JuteDecoder
-from duolog_protocol.zk.txns import TxnKind, decode_txn
 from tests import jute_support as jute
 from tests.checkers.zk_records import History, Logged
 from tests.oracle.zk.tape import Tape
@@ -30,6 +27,9 @@ from zkserver.core.events import (
     Send,
     TimerFired,
 )
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder
+from zkserver.wire.txns import TxnKind, decode_txn
 
 CLIENTS: Final = 4
 TIMEOUT_MS: Final = 20_000

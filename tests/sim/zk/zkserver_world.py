@@ -30,10 +30,8 @@ from duolog_protocol.native.decoding import cursor_of
 from duolog_protocol.native.envelope import read_response
 from duolog_protocol.types import OPEN_ACL_UNSAFE
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.zk_codec import NativeCodec
-from duolog_protocol.zk.zk_decoder import NativeDecoder
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 from duolog_runtime.logs import RecordingLogger
 from tests.sim.failed_syncs import remove_failed_sync_file
 from tests.sim.violation import Violation
@@ -45,6 +43,8 @@ from zkserver.server.core_driver import DriverOptions
 from zkserver.server.standalone_driver import StandaloneDriver
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.txnlog import LogOptions
+from zkserver.wire.zk_codec import NativeCodec
+from zkserver.wire.zk_decoder import NativeDecoder
 
 DIRECTORY: Final = "/zk"
 LIVES: Final = 4

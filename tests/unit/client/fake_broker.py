@@ -27,7 +27,7 @@ from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.frames import Frame
 from duolog_protocol.native.envelope import read_request
-from duolog_runtime.connection import ServerLink
+from duolog_runtime.net.connection import ServerLink
 
 
 class Call:

@@ -13,7 +13,7 @@ from duolog_protocol.broker.catalog import DECLARED_APIS
 from duolog_protocol.connection import Response
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.native.envelope import ResponseHeader
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 
 from .sim_support import T0
 

@@ -21,7 +21,7 @@ from duolog import (
     errors,
     make_acl,
 )
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol import errors as protocol_errors
 

@@ -13,7 +13,7 @@ import pytest
 import duolog
 from duolog import TopicPartition
 from duolog.brokers.connection import parse_servers
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 
 from .sim_support import T0, Scene, simulated
 from .zk_support import Zk
@@ -157,7 +157,7 @@ async def test_a_consumer_forgets_the_topics_that_it_no_longer_reads(scene: Scen
         await scene.world.sleep(70)
         assert known.topics.keys() == {"idle", "read"}
 
-        with mock.patch("duolog.core.used_topics.IDLE_MS", 60_000):
+        with mock.patch("duolog.brokers.pure.used_topics.IDLE_MS", 60_000):
             await scene.world.sleep(30)
         assert known.topics.keys() == {tp.topic for tp in commits._committers} == {"read"}
         await read("idle")
@@ -220,7 +220,7 @@ async def test_an_idle_topic_loses_no_record_of_a_new_partition_and_no_send(scen
         await producer.partitions_for("idle", timeout=5)
         for topic in ("idle", "other"):
             consumer.subscribe(topic)
-            with mock.patch("duolog.core.used_topics.IDLE_MS", 1_000):
+            with mock.patch("duolog.brokers.pure.used_topics.IDLE_MS", 1_000):
                 await scene.world.sleep(5)
         await scene.admin.create_partitions({"idle": 2})
         await scene.world.sleep(2)

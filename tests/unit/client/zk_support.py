@@ -13,7 +13,7 @@ from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.connection import Push, Response
 from duolog_protocol.errors import ConnectionLostError, zk_error
 from duolog_protocol.zk import zk_messages as zk
-from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.net.connection import ClientLink, connect
 
 from .given_zookeeper import GIVEN, GivenZooKeeper
 

@@ -9,7 +9,7 @@ import pytest
 from duolog_cluster.cli.common.partial_results import in_parts
 from duolog_cluster.cli.remedies import rendered
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
-from kbroker.config import BrokerConfig, field_of
+from kbroker.settings.broker_config import BrokerConfig, field_of
 from tests.harness import ROOT
 from tests.harness.advice import (
     advised_settings,

@@ -1,6 +1,6 @@
 """Successive readings of a cluster: which ones count, and what the timeline and health say."""
 
-from duolog.core.cluster_metadata import PartitionInfo, TopicInfo
+from duolog.brokers.pure.cluster_metadata import PartitionInfo, TopicInfo
 from duolog.values import BrokerDescription, ClusterDescription, PartitionDescription
 from duolog_cluster.operations.health.availability import Partition
 from duolog_cluster.operations.health.state import ClusterState

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from duolog_cluster.sim.disk import SimDisk
-from duolog_runtime.file_pool import FilePool
+from duolog_runtime.disk.file_pool import FilePool
 from kbroker.storage.removal import Reason, retire
 
 REFUSED = {

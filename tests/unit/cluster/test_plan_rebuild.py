@@ -4,14 +4,14 @@ import pytest
 
 from duolog import Error
 from duolog_cluster.operations.rebuild_plan import plan_rebuild
-from kbroker.controller.inventory import (
+from kbroker.metadata.inventory import (
     CopiedPartition,
     CopiedTopic,
     FoundLog,
     Inventory,
     MetadataCopy,
 )
-from kbroker.controller.metadata_image import NO_LOG, Assignment, LogEnd
+from kbroker.metadata.metadata_image import NO_LOG, Assignment, LogEnd
 
 OFFSETS = "__consumer_offsets"
 

@@ -8,8 +8,8 @@ import pytest
 
 from duolog import Error
 from duolog_cluster.operations.rebuild import rebuild
-from kbroker.controller import znodes
-from kbroker.controller.inventory import (
+from kbroker.metadata import znodes
+from kbroker.metadata.inventory import (
     CopiedPartition,
     CopiedTopic,
     FoundLog,
@@ -17,7 +17,7 @@ from kbroker.controller.inventory import (
     MetadataCopy,
     encode_inventory,
 )
-from kbroker.controller.metadata_image import Assignment, LogEnd
+from kbroker.metadata.metadata_image import Assignment, LogEnd
 
 pytestmark = pytest.mark.one_loop
 TOPIC = CopiedTopic("t", "A", {}, {0: CopiedPartition(Assignment((1, 2)), 5)})

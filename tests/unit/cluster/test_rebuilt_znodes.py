@@ -4,8 +4,8 @@ import pytest
 
 from duolog_cluster.operations.rebuild import _znodes
 from duolog_cluster.operations.rebuild_plan import plan_rebuild
-from kbroker.controller import znodes
-from kbroker.controller.inventory import Inventory
+from kbroker.metadata import znodes
+from kbroker.metadata.inventory import Inventory
 
 BY_CLOCK = 5_000 * znodes.PRODUCER_IDS_PER_MS
 

@@ -6,7 +6,7 @@ import pytest
 
 from duolog import Error
 from duolog_cluster.operations.record_line_parsing import parse_lines
-from duolog_cluster.operations.record_lines import is_entry, lines_of
+from duolog_cluster.operations.records.record_lines import is_entry, lines_of
 from duolog_cluster.operations.records.tables import RecordTable
 from duolog_protocol.batches.record_decoding import Record
 

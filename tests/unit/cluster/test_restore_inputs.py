@@ -15,7 +15,7 @@ from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_protocol.broker import set_aside_messages as m
 from duolog_protocol.errors import OffsetOutOfRangeError
-from kbroker.groups.offsets_topic_records import (
+from kbroker.groups.pure.offsets_topic_records import (
     OffsetKey,
     OffsetValue,
     encode_record,

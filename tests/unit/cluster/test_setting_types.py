@@ -9,8 +9,8 @@ import pytest
 
 from duolog import ConfigError
 from duolog_cluster.launch.arguments import broker_fields, checked_settings, checked_topics
-from duolog_runtime import config
-from kbroker.config import BrokerConfig
+from duolog_runtime.daemon import config
+from kbroker.settings.broker_config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 

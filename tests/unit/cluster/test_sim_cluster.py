@@ -17,8 +17,8 @@ import pytest
 from duolog import NewTopic, TopicPartition, ZkClient
 from duolog_cluster.sim import NetworkFaults, SimCluster, SimMember, SimWorld
 from duolog_protocol.errors import Error, ReconfigDisabledError
-from duolog_protocol.zk.txns import LEVEL_LAST
 from zkserver.server import zk_server
+from zkserver.wire.txns import LEVEL_LAST
 from zkserver.zab.peer_config import PeerConfig
 
 from .sim_support import count_up, trouble

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from duolog_cluster.sim.disk import DiskFaults, PowerLoss, SimDisk
-from duolog_runtime.files import DirectoryLockedError, File, Files, RealFiles, make_directory
+from duolog_runtime.disk.files import DirectoryLockedError, File, Files, RealFiles, make_directory
 
 
 def disk(seed: int = 1, **faults: Any) -> SimDisk:

@@ -15,18 +15,18 @@ from duolog_protocol.batches.records import stamp
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller.metadata_image import (
+from kbroker.apis.group_apis import GroupApis
+from kbroker.groups.group_coordinator import GroupCoordinator
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     MetadataImage,
     PartitionImage,
     TopicImage,
 )
-from kbroker.groups.settings import GroupSettings
-from kbroker.server.apis.group_apis import GroupApis
-from kbroker.server.coordinators.group_coordinator import GroupCoordinator
-from kbroker.server.network.addresses import Addresses
-from kbroker.server.network.requests import Address
+from kbroker.network.addresses import Addresses
+from kbroker.network.requests import Address
+from kbroker.settings.pure.group_settings import GroupSettings
 
 NODE = (1, "127.0.0.1", 9092)
 

@@ -23,12 +23,13 @@ from duolog_protocol.broker.group_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
-from kbroker.coordinator_common.timers import Timers
-from kbroker.groups.classic.members import ClientIdentity
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.replay import Replay
-from kbroker.groups.settings import GroupSettings
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.coordinator.pure.timers import Timers
+from kbroker.groups.pure.classic.members import ClientIdentity
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.groups.pure.offsets_topic_records import decode_record
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, MetadataImage
+from kbroker.settings.pure.group_settings import GroupSettings
 
 OK = KafkaErrorCode.NONE
 SESSION_MS = 10_000
@@ -91,7 +92,7 @@ class Groups:
             on_decided=lambda: None,
             image=lambda: image,
         )
-        replay = Replay(self.coordinator.apply)
+        replay = Replay(self.coordinator.apply, decode_record)
         replay.add(log)
         while not replay.apply_some(10):
             pass

@@ -8,10 +8,10 @@ from duolog import Admin, TopicPartition
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker.activity_messages import DESCRIBE_ACTIVITY, DescribeActivityRequest
 from duolog_protocol.errors import broker_error
-from kbroker.groups.commits import POSITION, Commit, Layout
-from kbroker.groups.committed_offsets import CommittedOffsets
-from kbroker.groups.history import GroupHistory
-from kbroker.server.network.refusals import RecentRequests
+from kbroker.groups.pure.commits import POSITION, Commit, Layout
+from kbroker.groups.pure.committed_offsets import CommittedOffsets
+from kbroker.groups.pure.history import GroupHistory
+from kbroker.network.refusals import RecentRequests
 
 from .access.support import acl, ask, new_topics, secured
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from kbroker.config import TOPIC_DEFAULTS, BrokerConfig
-from kbroker.groups.settings import GroupSettings
-from kbroker.partitions.topic_config import TopicConfig
+from kbroker.metadata.topic_config import TopicConfig
+from kbroker.settings.broker_config import TOPIC_DEFAULTS, BrokerConfig
+from kbroker.settings.pure.group_settings import GroupSettings
 
 
 def test_the_defaults_are_those_of_topics_and_groups() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from duolog_protocol.batches.markers import Marker
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from kbroker.coordinator_common.record_writer import RecordWriter
+from kbroker.coordinator.pure.record_writer import RecordWriter
 
 OK, TIMED_OUT, MOVED = Code.NONE, Code.REQUEST_TIMED_OUT, Code.NOT_COORDINATOR
 

@@ -13,8 +13,6 @@ from duolog_protocol.apis import (
 )
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import catalog
-from duolog_protocol.quorum import quorum_messages as quorum
-from duolog_protocol.quorum.long_requests import encode_fields
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
 from duolog_protocol.zk import zk_messages as zk
 from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
@@ -30,6 +28,8 @@ from tests.unit.protocol.broker.transaction_samples import (
     TRANSACTION_REQUESTS,
     TRANSACTION_RESPONSES,
 )
+from zkserver.wire import quorum_messages as quorum
+from zkserver.wire.long_requests import encode_fields
 
 STAT = Stat(
     czxid=(1 << 32) + 5,
@@ -289,7 +289,7 @@ PEER_SAMPLES: list[quorum.PeerMessage] = [
     quorum.Pong(3),
     quorum.Requests(
         *(7, 0x1_0000_0002),
-        (quorum.Identity("ip", "10.0.0.1"),),
+        (quorum.AuthenticatedId("ip", "10.0.0.1"),),
         b"".join(zk.SET_DATA.encode_request(3, zk.SetDataRequest("/a", b"b", -1), 0)),
     ),
     quorum.Answers(7, (_ZXID, _ZXID), (quorum.RequestFailure(1, False, -112, "no", -1, 0),)),
@@ -301,7 +301,7 @@ PEER_SAMPLES: list[quorum.PeerMessage] = [
     quorum.ChunkStored(),
     quorum.LongRequest(
         *(8, 0x1_0000_0002),
-        tuple(quorum.Identity("digest", f"user{number}:x") for number in range(17)),
+        tuple(quorum.AuthenticatedId("digest", f"user{number}:x") for number in range(17)),
         *(zk.DELETE.key, encode_fields(zk.DeleteRequest("/a", -1))),
     ),
     quorum.HistoryStored(_ZXID),

@@ -11,9 +11,9 @@ from duolog_protocol.connection import ClientConnection, ServerConnection, Serve
 from duolog_protocol.frames import FrameDecoder
 from duolog_protocol.preamble import PREAMBLE, Caller
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.jute_decoder import JuteDecoder
-from duolog_protocol.zk.zk_decoder import NativeDecoder
 from tests.jute_support import connect_request, encode, i32
+from zkserver.wire.jute_decoder import JuteDecoder
+from zkserver.wire.zk_decoder import NativeDecoder
 
 
 def new_jute_decoder(scratch: memoryview) -> JuteDecoder:

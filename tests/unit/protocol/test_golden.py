@@ -19,19 +19,15 @@ from docs.tools import wire
 from duolog_protocol.apis import encode_error, encode_event
 from duolog_protocol.native import decoding
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum.quorum_codec import (
-    MAX_PEER_FRAME_BYTES,
-    MAX_SMALL_FRAME_BYTES,
-    encode_message,
-)
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.zk import zk_messages as zk
+from tests.unit.protocol.samples import ALL_APIS, PEER_SAMPLES, REQUESTS, RESPONSES
+from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, encode_message
+from zkserver.wire.quorum_messages import (
     MAX_PROPOSAL_BYTES,
     PEER_MESSAGES,
     PEER_VERSION,
     HandshakeMessage,
 )
-from duolog_protocol.zk import zk_messages as zk
-from tests.unit.protocol.samples import ALL_APIS, PEER_SAMPLES, REQUESTS, RESPONSES
 
 ROOT = Path(__file__).resolve().parents[3]
 GOLDEN = ROOT / "tests/golden/wire.txt"

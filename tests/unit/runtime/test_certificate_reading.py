@@ -7,12 +7,12 @@ import sys
 import pytest
 
 from duolog_cluster.security.certificates import Authority
-from duolog_runtime.certificate_reading import terms_of
+from duolog_runtime.security.certificate_reading import terms_of
 
 FROZEN_FIRST = """
 import sys, freezegun
 from duolog_cluster.security.certificates import Authority
-from duolog_runtime.certificate_reading import terms_of
+from duolog_runtime.security.certificate_reading import terms_of
 with freezegun.freeze_time("2001-01-01"):
     assert terms_of(sys.stdin.buffer.read()).names == ("broker",)
 Authority.create("later")

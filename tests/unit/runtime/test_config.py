@@ -12,7 +12,7 @@ from typing import Any, Literal
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import (
+from duolog_runtime.daemon.config import (
     HelpRequested,
     exit_on_config_error,
     field_docs,
@@ -267,7 +267,8 @@ def test_a_configuration_error_ends_the_program_with_one_line(
 
 def test_flags_alone_do_not_import_the_parsers() -> None:
     code = (
-        "import sys; from dataclasses import dataclass; from duolog_runtime.config import *\n"
+        "import sys; from dataclasses import dataclass\n"
+        "from duolog_runtime.daemon.config import *\n"
         "@dataclass(frozen=True)\n"
         "class S:\n    port: int = 1\n"
         "assert load_config((S,), ['--port', '2'], {}, 'X_') == (S(2),)\n"

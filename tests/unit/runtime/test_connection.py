@@ -28,8 +28,8 @@ from duolog_protocol.errors import (
 from duolog_protocol.frames import Frame
 from duolog_protocol.native.envelope import read_request
 from duolog_protocol.zk import zk_messages as zk
-from duolog_runtime import connection
-from duolog_runtime.connection import ClientLink, ServerLink, connect, describe_os_error
+from duolog_runtime.net import connection
+from duolog_runtime.net.connection import ClientLink, ServerLink, connect, describe_os_error
 from tests.harness.waits import until
 
 

@@ -4,7 +4,7 @@ import sys
 PROGRAM = """
 import os, resource, sys
 from duolog_runtime.descriptors import hold_spares
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import DaemonLogs
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.errors import StorageError
-from duolog_runtime.disk import (
+from duolog_runtime.disk.executor import (
     DiskClosedError,
     DiskQueueFullError,
     DiskThread,
@@ -333,7 +333,7 @@ async def test_the_event_loop_waits_for_a_job_but_not_for_a_stalled_disk(monkeyp
     go_on.set()
     await until(lambda: log.names == ["stalled"])
 
-    monkeypatch.setattr("duolog_runtime.disk.MAX_WAIT_SECONDS", 60)
+    monkeypatch.setattr("duolog_runtime.disk.executor.MAX_WAIT_SECONDS", 60)
     disk.submit_and_wait(threading.current_thread, log("quick"))
     assert log.done[-1][0] == "quick" and log.done[-1][1].name == "journal"
     disk.close()

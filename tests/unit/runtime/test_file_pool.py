@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
-from duolog_runtime.file_pool import FREED_BYTES, FilePool
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.file_pool import FREED_BYTES, FilePool
+from duolog_runtime.disk.files import RealFiles
 
 
 def test_threads_use_more_files_than_there_are_descriptors(tmp_path):

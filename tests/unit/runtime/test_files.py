@@ -14,8 +14,8 @@ from unittest.mock import Mock
 import pytest
 
 from duolog_protocol.errors import StorageError
-from duolog_runtime import files as files_module
-from duolog_runtime.files import MAX_BUFFERS, DirectoryLockedError, RealFile, RealFiles
+from duolog_runtime.disk import files as files_module
+from duolog_runtime.disk.files import MAX_BUFFERS, DirectoryLockedError, RealFile, RealFiles
 from duolog_runtime.system import cached_reads
 
 SYNC = "fdatasync" if hasattr(os, "fdatasync") else "fsync"

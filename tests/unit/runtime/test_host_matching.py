@@ -2,8 +2,8 @@
 
 import pytest
 
-from duolog_runtime.certificate_rules import CertificateTerms
-from duolog_runtime.host_matching import covers
+from duolog_runtime.security.certificate_rules import CertificateTerms
+from duolog_runtime.security.host_matching import covers
 
 
 def terms(names, addresses=()):

@@ -10,8 +10,8 @@ from http import HTTPStatus
 import pytest
 import pytest_asyncio
 
-from duolog_runtime import http_server
-from duolog_runtime.http_server import (
+from duolog_runtime.daemon import http_server
+from duolog_runtime.daemon.http_server import (
     MAX_BODY_BYTES,
     MAX_HEAD_BYTES,
     MAX_QUERY_FIELDS,

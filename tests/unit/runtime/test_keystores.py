@@ -16,15 +16,16 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime import jaas, keystores
-from duolog_runtime.broker_login import tls_failure
-from duolog_runtime.tls_context import (
+from duolog_runtime.security import keystores
+from duolog_runtime.security.broker_login import tls_failure
+from duolog_runtime.security.tls_context import (
     StoreSecrets,
     TlsFiles,
     client_tls_context,
     dialling_tls_context,
     server_tls_context,
 )
+from duolog_runtime.settings import jaas
 
 TLS = Path(__file__).resolve().parents[2] / "data/tls"
 SERVER, AUTHORITY, OTHER_AUTHORITY = (

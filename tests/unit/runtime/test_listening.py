@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.listening import (
+from duolog_runtime.net.listening import (
     _distinct,
     close_servers,
     listen,

@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator, Iterable
 import pytest_asyncio
 from prometheus_client.parser import text_string_to_metric_families
 
-from duolog_runtime.http_server import HttpServer
-from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.metrics_http import (
+from duolog_runtime.daemon.http_server import HttpServer
+from duolog_runtime.daemon.metrics_http import (
     MetricRow,
     SummaryValue,
     exposition,
     health_route,
     metrics_route,
 )
+from duolog_runtime.logs import RecordingLogger
 
 
 class Daemon:

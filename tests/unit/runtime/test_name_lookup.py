@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from duolog_runtime import name_lookup
-from duolog_runtime.name_lookup import connect_to, remembering_addresses
+from duolog_runtime.net import name_lookup
+from duolog_runtime.net.name_lookup import connect_to, remembering_addresses
 
 
 class Closing(asyncio.Protocol):

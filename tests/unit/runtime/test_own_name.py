@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from duolog_runtime import own_name
+from duolog_runtime.net import own_name
 
 
 @pytest.fixture(autouse=True)

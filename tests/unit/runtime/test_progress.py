@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_cluster.sim import SimWorld
-from duolog_runtime import request_progress
-from duolog_runtime.connection import connect
-from duolog_runtime.progress import ProgressTimer, TransferProgress
-from duolog_runtime.request_progress import RequestProgress
+from duolog_runtime.net import request_progress
+from duolog_runtime.net.connection import connect
+from duolog_runtime.net.progress import ProgressTimer, TransferProgress
+from duolog_runtime.net.request_progress import RequestProgress
 from duolog_runtime.system import acknowledged_bytes
 from tests.harness.waits import until
 

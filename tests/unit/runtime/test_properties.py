@@ -3,8 +3,8 @@
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.given import Given, GivenSettings
-from duolog_runtime.properties import read_java_properties
+from duolog_runtime.settings.given import Given, GivenSettings
+from duolog_runtime.settings.properties import read_java_properties
 
 
 def read(tmp_path, text):
@@ -45,7 +45,7 @@ def test_origins_and_problems_survive_a_merge(tmp_path):
 
 
 def read_for_server(tmp_path, monkeypatch, line, *, is_windows):
-    monkeypatch.setattr("duolog_runtime.properties.IS_WINDOWS", is_windows)
+    monkeypatch.setattr("duolog_runtime.settings.properties.IS_WINDOWS", is_windows)
     (tmp_path / "file").write_text(line)
     return read_java_properties("file", str(tmp_path / "file"), checks_paths=True)
 

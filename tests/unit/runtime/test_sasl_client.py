@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.errors import AuthenticationFailedError
-from duolog_runtime.sasl_client import Scram
+from duolog_runtime.security.sasl_client import Scram
 
 pytestmark = pytest.mark.one_loop
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from duolog_runtime.name_lookup import connect_to
+from duolog_runtime.net.name_lookup import connect_to
 from duolog_runtime.supervision import TaskFailedError, spawn, supervised
 
 DAEMON = """

@@ -11,8 +11,8 @@ import pytest
 
 from duolog import ConfigError
 from duolog_runtime import system
-from duolog_runtime.files import RealFiles
-from duolog_runtime.listening import listen
+from duolog_runtime.disk.files import RealFiles
+from duolog_runtime.net.listening import listen
 
 
 def python(program):

@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError
-from duolog_runtime.logs import DaemonLogs
-from duolog_runtime.tasks import (
+from duolog_runtime.daemon.tasks import (
     announce,
     first_of,
     loop_factory,
     refuse_optimized_python,
     run_daemon,
 )
+from duolog_runtime.logs import DaemonLogs
 from tests.harness.waits import until
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -202,7 +202,9 @@ def test_announce_prints_a_json_object(capsys: pytest.CaptureFixture[str]) -> No
 @pytest.mark.slow
 def test_python_without_assertions_exits_with_an_error() -> None:
     refuse_optimized_python()
-    code = "from duolog_runtime.tasks import refuse_optimized_python as r; r(); print('runs')"
+    code = (
+        "from duolog_runtime.daemon.tasks import refuse_optimized_python as r; r(); print('runs')"
+    )
     path = f"{ROOT / 'protocol'}:{ROOT / 'runtime'}"
     result = subprocess.run(
         [sys.executable, "-O", "-c", code],

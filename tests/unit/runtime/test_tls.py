@@ -21,10 +21,10 @@ import pytest
 from duolog_protocol.frames import Frame, encode_frame
 from duolog_protocol.preamble import PREAMBLE, Caller
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.tls import MAX_HANDSHAKE_BYTES, TlsLayer, TlsState
-from duolog_runtime.tls_context import LOOK_INTERVAL_MS, ClientAuth, ServerTls, TlsFiles
+from duolog_runtime.net.connection import ServerLink, new_scratch
+from duolog_runtime.security.tls import MAX_HANDSHAKE_BYTES, TlsLayer, TlsState
+from duolog_runtime.security.tls_context import LOOK_INTERVAL_MS, ClientAuth, ServerTls, TlsFiles
 from tests.harness.tls_files import client_context, copy_tls_files
 from tests.harness.waits import until
 

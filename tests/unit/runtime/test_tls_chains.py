@@ -8,7 +8,7 @@ import pytest
 from duolog_cluster.security.certificates import Authority
 from duolog_runtime.clocks import ManualClock, RealClock
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.tls_context import (
+from duolog_runtime.security.tls_context import (
     LOOK_INTERVAL_MS,
     RETRY_INTERVAL_MS,
     PeerTls,
@@ -116,7 +116,7 @@ def test_a_peer_that_has_never_trusted_itself_can_renew(tmp_path):
 def test_an_incomplete_chain_is_not_loaded_again_and_again(tmp_path, monkeypatch):
     server = Server(tmp_path, chain(MIDDLE, MIDDLE))
     assert not server.accepts("own.pem", chain(MIDDLE))
-    monkeypatch.delattr("duolog_runtime.tls_context._load_own")
+    monkeypatch.delattr("duolog_runtime.security.tls_context._load_own")
     server.clock.advance(RETRY_INTERVAL_MS)
     assert "cannot verify" in server.warning()
 

@@ -12,7 +12,7 @@ from duolog_cluster.security.certificates import Authority
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.tls_context import (
+from duolog_runtime.security.tls_context import (
     LOOK_INTERVAL_MS,
     RETRY_INTERVAL_MS,
     ServerTls,
@@ -287,7 +287,7 @@ def test_an_unfit_certificate_is_not_loaded_again_and_again(tmp_path, monkeypatc
     server = Mutual(tmp_path)
     server.renew(usages=["SERVER_AUTH"])
     assert not server.is_renewed()
-    monkeypatch.delattr("duolog_runtime.tls_context._load_own")
+    monkeypatch.delattr("duolog_runtime.security.tls_context._load_own")
     assert not server.is_renewed(RETRY_INTERVAL_MS) and "clientAuth" in server.warning()
 
 

@@ -16,8 +16,6 @@ from duolog_protocol.native.decoding import cursor_of
 from duolog_protocol.native.envelope import read_response
 from duolog_protocol.types import OPEN_ACL_UNSAFE, EventType
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.zk_codec import NativeCodec
-from duolog_protocol.zk.zk_decoder import NativeDecoder
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.core import ZkCore
@@ -39,6 +37,8 @@ from zkserver.core.events import (
     TimerFired,
     WatchRefused,
 )
+from zkserver.wire.zk_codec import NativeCodec
+from zkserver.wire.zk_decoder import NativeDecoder
 
 WALL_MS = 1_700_000_000_000
 

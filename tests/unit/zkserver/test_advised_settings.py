@@ -6,7 +6,7 @@ import pytest
 
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.remedies import Context, render
-from duolog_runtime.properties import read_java_properties
+from duolog_runtime.settings.properties import read_java_properties
 from tests.harness import ROOT
 from tests.unit.zkserver.tools_support import make_directory
 from zkserver.__main__ import _settings

@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import load_config
+from duolog_runtime.daemon.config import load_config
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 from zkserver.zoo_config import ZooSettings

@@ -8,14 +8,14 @@ import shutil
 from pathlib import Path
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, make_zxid
-from duolog_protocol.zk.txns import Body, TxnKind, decode_txn, encode_txn
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.snapshot import SnapshotWriter
 from zkserver.storage.txnlog import LogOptions
 from zkserver.tools.cli import run as run_words
 from zkserver.tree.snapshot import Snapshot
 from zkserver.tree.state import ReplicatedState
+from zkserver.wire.txns import Body, TxnKind, decode_txn, encode_txn
 
 OPTIONS = LogOptions(file_bytes=4096, preallocate_bytes=512)
 READER = (Acl(1, "world", "anyone"), Acl(31, "digest", "ann:hash"))

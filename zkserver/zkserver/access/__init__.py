@@ -1,0 +1,4 @@
+"""Authentication and ACLs.
+
+It does no I/O, and imports only `wire`.
+"""

@@ -8,4 +8,6 @@ To follow a write, read:
 4. `watches` and `pending`: the watch events and the reply, after `tree.state` has applied it.
 5. `ensemble_core`: what an ensemble adds. A follower sends its writes to the leader with
    `forwarding`, and `learner_requests` receives them there.
+
+It may import `zab`, `tree`, `access` and `wire`.
 """

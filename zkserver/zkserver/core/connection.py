@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 from duolog_protocol.apis import Api, Q, R
 
 if TYPE_CHECKING:
-    from duolog_protocol.zk.zk_codec import ZnodeView
-
     from ..access.sasl_digest import DigestExchange
     from ..tree.session_tracker import Session
+    from ..wire.zk_codec import ZnodeView
 
 
 class Codec(Protocol):

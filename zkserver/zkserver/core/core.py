@@ -35,8 +35,6 @@ from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DecodeError, StorageError
 from duolog_protocol.types import epoch_of, make_zxid
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import Body, TxnKind, decode_txn
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthProviders
 from ..tree.datatree import Node
@@ -45,6 +43,8 @@ from ..tree.session_tracker import Session, SessionTracker
 from ..tree.snapshot import Snapshot
 from ..tree.snapshot_loading import load_snapshot
 from ..tree.state import ApplyResult, ReplicatedState
+from ..wire.txns import Body, TxnKind, decode_txn
+from ..wire.zk_codec import REFUSED, Refusal
 from .config import CoreConfig
 from .connection import Connection
 from .credentials import Credentials

@@ -17,10 +17,10 @@ from duolog_protocol.apis import API_VERSIONS
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthFailed, AuthProviders, SaslFailure
 from ..access.sasl_digest import ExchangeState, SaslFailed
+from ..wire.zk_codec import REFUSED, Refusal
 from .connection import Connection
 from .events import Request
 from .waiting_requests import ANSWERED

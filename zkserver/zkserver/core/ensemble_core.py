@@ -27,14 +27,14 @@ from functools import partial
 
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.quorum.quorum_messages import MAX_SESSIONS_HEARD, SessionsHeard
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import Body, TxnKind
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthProviders
 from ..tree.datatree import CONFIG_PATH
 from ..tree.state import ApplyResult, ReplicatedState
+from ..wire.quorum_messages import MAX_SESSIONS_HEARD, SessionsHeard
+from ..wire.txns import Body, TxnKind
+from ..wire.zk_codec import REFUSED, Refusal
 from ..zab.listed_members import agreed_members
 from ..zab.members import config_data, parse_config
 from ..zab.peer_events import StepDown

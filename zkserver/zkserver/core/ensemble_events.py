@@ -8,14 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from duolog_protocol.quorum.quorum_messages import (
-    Answers,
-    LeaderService,
-    LearnerService,
-    LongRequest,
-    Requests,
-)
-
+from ..wire.quorum_messages import Answers, LeaderService, LearnerService, LongRequest, Requests
 from ..zab.peer_events import PeerLinkId, StepDown
 from .events import Effect, Event
 

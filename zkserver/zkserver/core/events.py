@@ -15,7 +15,7 @@ from duolog_protocol.types import Acl
 from .connection import Connection
 
 Request = tuple[int, int, Any]
-"""(api_key, correlation_id, message), as `duolog_protocol.zk.zk_decoder` and `jute_decoder` return
+"""(api_key, correlation_id, message), as `zkserver.wire.zk_decoder` and `jute_decoder` return
 them."""
 
 # For speed, the decoders may return the most frequent messages as plain tuples. Their handlers take

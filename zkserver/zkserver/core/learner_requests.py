@@ -16,8 +16,13 @@ from typing import Any, Final
 
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DecodeError, Error, RemoteProtocolError
-from duolog_protocol.quorum.long_requests import decode_fields
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.zk_messages import MAX_FRAME_BYTES
+
+from ..tree.session_tracker import Session
+from ..tree.state import ReplicatedState
+from ..wire.long_requests import decode_fields
+from ..wire.quorum_messages import (
     MAX_FAILURE_BYTES,
     MAX_FAILURES,
     Answers,
@@ -26,14 +31,9 @@ from duolog_protocol.quorum.quorum_messages import (
     Requests,
     SessionTaken,
 )
-from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import CloseReason
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
-from duolog_protocol.zk.zk_decoder import NativeDecoder
-from duolog_protocol.zk.zk_messages import MAX_FRAME_BYTES
-
-from ..tree.session_tracker import Session
-from ..tree.state import ReplicatedState
+from ..wire.txns import CloseReason
+from ..wire.zk_codec import REFUSED, Refusal
+from ..wire.zk_decoder import NativeDecoder
 from ..zab.peer_events import PeerLinkId
 from .connection import Codec, Connection
 from .ensemble_events import CheckLeadership, EnsembleEffect, SendToLearner

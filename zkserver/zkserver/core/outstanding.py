@@ -13,11 +13,11 @@ from __future__ import annotations
 from typing import Final
 
 from duolog_protocol.zk.paths import parent_of
-from duolog_protocol.zk.txns import Body, CreateBody, SetDataBody, TxnKind, close_session_path_bytes
 
 from ..tree.datatree import Node, world_perms
 from ..tree.quota import Usage, quota_problem
 from ..tree.state import ReplicatedState
+from ..wire.txns import Body, CreateBody, SetDataBody, TxnKind, close_session_path_bytes
 
 
 class OutstandingNode:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import Body
 
 from ..tree.datatree import Node
 from ..tree.state import ApplyResult
+from ..wire.txns import Body
 from .connection import Connection
 
 

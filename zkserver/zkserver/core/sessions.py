@@ -26,11 +26,11 @@ from typing import Final
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import Body, CloseReason, TxnKind
-from duolog_protocol.zk.zk_codec import Refusal
 
 from ..tree.session_tracker import Session, SessionTracker, session_password
 from ..tree.state import ReplicatedState
+from ..wire.txns import Body, CloseReason, TxnKind
+from ..wire.zk_codec import Refusal
 from .config import CoreConfig
 from .connection import Connection
 from .pending import Pending

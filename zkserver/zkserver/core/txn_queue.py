@@ -10,9 +10,9 @@ from collections import deque
 from typing import Final
 
 from duolog_protocol.types import ZXID_COUNTER_LAST, ZXID_EPOCH_LAST, epoch_of, make_zxid
-from duolog_protocol.zk.txns import Body, SetDataBody, TxnKind, encode_set, encode_txn
 from duolog_protocol.zk.zk_messages import SET_DATA, SyncRequest
 
+from ..wire.txns import Body, SetDataBody, TxnKind, encode_set, encode_txn
 from .config import CoreConfig
 from .connection import Connection
 from .events import Append

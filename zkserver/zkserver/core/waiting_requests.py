@@ -19,8 +19,8 @@ from collections.abc import Callable
 from typing import Final
 
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.zk_codec import Refusal
 
+from ..wire.zk_codec import Refusal
 from .connection import Connection
 from .events import Request
 from .flow import Flow

@@ -13,8 +13,8 @@ from typing import Any
 from duolog_protocol.apis import Api, Q, R
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import Body, TxnKind
 
+from ..wire.txns import Body, TxnKind
 from .connection import Connection
 from .events import SetDataFields
 from .pending import Failure, ReplyContext

@@ -8,4 +8,6 @@ To follow a write, read:
 4. `ensemble_driver`: a transaction becomes a ZAB proposal, and may be applied once it is committed.
 5. `peer_connections` and `peer_disk`: the messages and the disk work that ZAB asks for.
 6. `zk_server`: creates and stops all these parts.
+
+It may import every other folder except `tools`.
 """

@@ -20,8 +20,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
-from duolog_runtime.http_server import (
+from duolog_runtime.daemon.http_server import (
     HttpRequest,
     HttpResponse,
     HttpServer,
@@ -29,12 +28,13 @@ from duolog_runtime.http_server import (
     Route,
     method_refused,
 )
+from duolog_runtime.daemon.metrics_http import health_route, metrics_route
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor, DiskQueueFullError
 from duolog_runtime.logs import Logger
-from duolog_runtime.metrics_http import health_route, metrics_route
-from zkserver.access.auth import AuthProviders
-from zkserver.metrics import collect
-from zkserver.storage.recovery import DataDirectory
 
+from ..access.auth import AuthProviders
+from ..metrics import collect
+from ..storage.recovery import DataDirectory
 from .client_connections import Reply
 from .command_login import check_rights_on_root
 from .commands import BY_NAME, COMMANDS, Command, CommandRefused, check_no_stream

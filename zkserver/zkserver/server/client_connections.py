@@ -24,22 +24,22 @@ from duolog_protocol.distinguished_name import subject_name
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
 from duolog_protocol.preamble import Caller
 from duolog_protocol.tuples import NamedTuple
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import MAX_FRAME_BYTES_WITHOUT_SESSION, JuteDecoder
-from duolog_protocol.zk.recent_reads import RecentReads
-from duolog_protocol.zk.zk_codec import NativeCodec
-from duolog_protocol.zk.zk_decoder import NativeDecoder
 from duolog_protocol.zk.zk_messages import RESERVED_CLIENT_NAMES
 from duolog_runtime.clocks import Clock
-from duolog_runtime.connection import ServerLink
 from duolog_runtime.descriptors import client_budget
 from duolog_runtime.logs import Logger
-from duolog_runtime.tls import TlsLayer, TlsState
-from duolog_runtime.tls_context import ServerTls
-from zkserver.access.auth import AuthProviders
-from zkserver.core.connection import Connection
-from zkserver.core.events import ConnectionLost, Event, Received, Request
+from duolog_runtime.net.connection import ServerLink
+from duolog_runtime.security.tls import TlsLayer, TlsState
+from duolog_runtime.security.tls_context import ServerTls
 
+from ..access.auth import AuthProviders
+from ..core.connection import Connection
+from ..core.events import ConnectionLost, Event, Received, Request
+from ..wire.jute_codec import JuteCodec
+from ..wire.jute_decoder import MAX_FRAME_BYTES_WITHOUT_SESSION, JuteDecoder
+from ..wire.recent_reads import RecentReads
+from ..wire.zk_codec import NativeCodec
+from ..wire.zk_decoder import NativeDecoder
 from .client_memory import ClientMemory
 from .stats import ConnectionStats, ServerStats
 from .token_bucket import TokenBucket
@@ -329,7 +329,7 @@ class ClientConnections:
         self._events.step(ConnectionLost(connection))
         if self._intercept is not None:
             self._intercept.on_closed(connection)
-        link.context = None  # avoids a reference cycle (`duolog_runtime.heap`)
+        link.context = None  # avoids a reference cycle (`duolog_runtime.daemon.heap`)
 
     def send(
         self, connection: Connection, pieces: list[Piece], more: bool, zxid: int, now_ms: int

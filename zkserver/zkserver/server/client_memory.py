@@ -14,7 +14,7 @@ from typing import Final
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_runtime.connection import ServerLink
+from duolog_runtime.net.connection import ServerLink
 
 FREE_BYTES: Final = 1024 * 1024
 """Size up to which the data in a transport, or an incomplete request, is no debt."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from duolog_protocol.types import Acl, Perms
-from duolog_runtime.http_server import HttpRequest
-from zkserver.access.auth import AuthFailed, AuthProviders, acl_allows
+from duolog_runtime.daemon.http_server import HttpRequest
 
+from ..access.auth import AuthFailed, AuthProviders, acl_allows
 from .commands import CommandRefused
 
 _ADVICE = "send the header `Authorization: digest USER:PASSWORD`"

@@ -16,12 +16,12 @@ from itertools import islice
 from typing import Any, Final
 
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.connection import ServerLink
-from duolog_runtime.http_server import HttpRequest
-from zkserver.core.connection import Connection
-from zkserver.core.inspection import Listing
-from zkserver.metrics import monitor
+from duolog_runtime.daemon.http_server import HttpRequest
+from duolog_runtime.net.connection import ServerLink
 
+from ..core.connection import Connection
+from ..core.inspection import Listing
+from ..metrics import monitor
 from .four_letter_words import OPERATIONS
 from .stats import ConnectionStats
 from .view import LISTEN_BACKLOG, ServerView, is_secure

@@ -20,10 +20,11 @@ from duolog_protocol.errors import StorageError
 from duolog_protocol.remedies import Command
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.clocks import Clock
-from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.disk.executor import DiskExecutor
 from duolog_runtime.logs import Logger
-from zkserver.core.connection import Connection
-from zkserver.core.events import (
+
+from ..core.connection import Connection
+from ..core.events import (
     Append,
     AwaitDrain,
     Close,
@@ -34,15 +35,14 @@ from zkserver.core.events import (
     SessionAttached,
     WatchRefused,
 )
-from zkserver.storage.recovery import DataDirectory
-from zkserver.tree.snapshot import estimated_bytes
-
+from ..storage.recovery import DataDirectory
+from ..tree.snapshot import estimated_bytes
 from .snapshot_taker import SnapshotTaker, SnapshotView
 from .stats import DiskStats, WrittenGroup
 
 if TYPE_CHECKING:
-    from zkserver.core.core import ZkCore
-    from zkserver.core.ensemble_events import CoreEffect
+    from ..core.core import ZkCore
+    from ..core.ensemble_events import CoreEffect
 
 E = TypeVar("E")
 """The events that a driver accepts."""

@@ -11,11 +11,12 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from duolog_runtime.disk import DiskExecutor
-from duolog_runtime.files import Files
+from duolog_runtime.disk.executor import DiskExecutor
+from duolog_runtime.disk.files import Files
 from duolog_runtime.logs import Logger
-from zkserver.storage.recovery import INITIALIZE
-from zkserver.storage.removal import Reason, delete
+
+from ..storage.recovery import INITIALIZE
+from ..storage.removal import Reason, delete
 
 _FIRST_WARNING_MS: Final = 2_000
 """Servers that are started together hear each other within this time."""

@@ -26,30 +26,13 @@ from random import Random
 from typing import Final, Protocol, cast
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError, StorageError
-from duolog_protocol.quorum.quorum_codec import proposals_of
-from duolog_protocol.quorum.quorum_messages import (
-    Answers,
-    LeaderMessage,
-    LeaderService,
-    LearnerMessage,
-    LearnerService,
-    LongRequest,
-    Notification,
-    PeerMessage,
-    PeerState,
-    Ping,
-    Requests,
-    SessionsHeard,
-    SessionTaken,
-    SnapshotBegin,
-)
 from duolog_protocol.types import ZXID_COUNTER_LAST
-from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.clocks import Clock
-from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.disk.executor import DiskExecutor
 from duolog_runtime.logs import Logger
-from zkserver.core.ensemble_core import EnsembleCore
-from zkserver.core.ensemble_events import (
+
+from ..core.ensemble_core import EnsembleCore
+from ..core.ensemble_events import (
     CheckLeadership,
     Committed,
     CoreEffect,
@@ -66,19 +49,37 @@ from zkserver.core.ensemble_events import (
     SessionMoved,
     SessionsActive,
 )
-from zkserver.core.events import Append, MayApply, TimerFired
-from zkserver.core.status import MemberStatus
-from zkserver.core.tally import Tally
-from zkserver.storage.file_header import GROWTH_GUIDE, MEMBERS_GUIDE
-from zkserver.storage.recovery import DataDirectory
-from zkserver.tree.state import ReplicatedState
-from zkserver.zab.epoch_ends import EpochEnds
-from zkserver.zab.listed_members import is_pending, unsafe_change
-from zkserver.zab.members import Member, parse_config
-from zkserver.zab.membership import Membership, Memberships
-from zkserver.zab.peer import Peer
-from zkserver.zab.peer_config import PeerConfig
-from zkserver.zab.peer_events import (
+from ..core.events import Append, MayApply, TimerFired
+from ..core.status import MemberStatus
+from ..core.tally import Tally
+from ..storage.file_header import GROWTH_GUIDE, MEMBERS_GUIDE
+from ..storage.recovery import DataDirectory
+from ..tree.state import ReplicatedState
+from ..wire.quorum_codec import proposals_of
+from ..wire.quorum_messages import (
+    Answers,
+    LeaderMessage,
+    LeaderService,
+    LearnerMessage,
+    LearnerService,
+    LongRequest,
+    Notification,
+    PeerMessage,
+    PeerState,
+    Ping,
+    Requests,
+    SessionsHeard,
+    SessionTaken,
+    SnapshotBegin,
+)
+from ..wire.txns import zxid_of
+from ..zab.epoch_ends import EpochEnds
+from ..zab.listed_members import is_pending, unsafe_change
+from ..zab.members import Member, parse_config
+from ..zab.membership import Membership, Memberships
+from ..zab.peer import Peer
+from ..zab.peer_config import PeerConfig
+from ..zab.peer_events import (
     AcceptEpoch,
     AdoptEpoch,
     AppendRecords,
@@ -120,8 +121,7 @@ from zkserver.zab.peer_events import (
     Truncated,
     TruncateLog,
 )
-from zkserver.zab.unapplied import Unapplied
-
+from ..zab.unapplied import Unapplied
 from .core_driver import CoreDriver, DriverOptions, Shell
 from .empty_member import EmptyMember
 from .peer_disk import PeerDisk

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from zkserver.core.connection import Connection
-from zkserver.core.events import Request
+from ..core.connection import Connection
+from ..core.events import Request
 
 
 class Intercept(Protocol):

@@ -20,16 +20,12 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import StorageError
-from duolog_protocol.quorum.quorum_messages import (
-    LeaderMessage,
-    SnapshotBegin,
-    SnapshotChunk,
-    SnapshotEnd,
-)
 from duolog_protocol.tuples import NamedTuple
-from zkserver.storage.log_cursor import LogCursor
-from zkserver.storage.recovery import DataDirectory
-from zkserver.zab.peer_events import PeerLinkId, SendHistory, SendSnapshot
+
+from ..storage.log_cursor import LogCursor
+from ..storage.recovery import DataDirectory
+from ..wire.quorum_messages import LeaderMessage, SnapshotBegin, SnapshotChunk, SnapshotEnd
+from ..zab.peer_events import PeerLinkId, SendHistory, SendSnapshot
 
 MAX_PARTS_AHEAD: Final = 2
 """Maximum number of parts of the log that were sent and not yet stored."""

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from duolog_protocol.remedies import Setting
-from duolog_runtime.config import is_loopback
+from duolog_runtime.daemon.config import is_loopback
 from duolog_runtime.logs import Logger
-from duolog_runtime.name_lookup import addresses_of, is_malformed
+from duolog_runtime.net.name_lookup import addresses_of, is_malformed
 
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 1.0

@@ -26,10 +26,22 @@ from duolog_protocol.addresses import split_address
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import ConfigError, RemoteProtocolError
 from duolog_protocol.preamble import Caller
-from duolog_protocol.quorum.peer_decoder import Received
-from duolog_protocol.quorum.peer_handshake import answer_hello
-from duolog_protocol.quorum.quorum_codec import MAX_PEER_FRAME_BYTES, encode_message
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import (
+    SERVER_ID_LAST,
+)
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+from duolog_runtime.net.connection import new_scratch
+from duolog_runtime.net.listening import close_servers, listen, port_of, stop_accepting
+from duolog_runtime.security.tls import TlsLayer
+from duolog_runtime.security.tls_context import PeerTls
+from duolog_runtime.supervision import spawn
+
+from ..config import HostCheck
+from ..wire.peer_decoder import Received
+from ..wire.peer_handshake import answer_hello
+from ..wire.quorum_codec import MAX_PEER_FRAME_BYTES, encode_message
+from ..wire.quorum_messages import (
     PEER_VERSION,
     Notification,
     PeerHello,
@@ -39,19 +51,7 @@ from duolog_protocol.quorum.quorum_messages import (
     PeerWelcome,
     RefusalReason,
 )
-from duolog_protocol.types import (
-    SERVER_ID_LAST,
-)
-from duolog_runtime.clocks import Clock
-from duolog_runtime.connection import new_scratch
-from duolog_runtime.listening import close_servers, listen, port_of, stop_accepting
-from duolog_runtime.logs import Logger
-from duolog_runtime.supervision import spawn
-from duolog_runtime.tls import TlsLayer
-from duolog_runtime.tls_context import PeerTls
-from zkserver.zab.peer_events import PeerLinkId
-
-from ..config import HostCheck
+from ..zab.peer_events import PeerLinkId
 from .own_address import loopback_advice
 from .peer_addresses import PeerAddresses
 from .peer_hosts import host_mismatch

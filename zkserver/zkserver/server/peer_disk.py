@@ -31,12 +31,13 @@ from typing import Any, Final, Protocol
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.quorum.quorum_messages import LeaderMessage
-from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
-from zkserver.storage.epoch_files import NO_SPACE
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.snapshot import SnapshotWriter
-from zkserver.zab.peer_events import (
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor, DiskQueueFullError
+
+from ..storage.epoch_files import NO_SPACE
+from ..storage.recovery import DataDirectory
+from ..storage.snapshot import SnapshotWriter
+from ..wire.quorum_messages import LeaderMessage
+from ..zab.peer_events import (
     AcceptEpoch,
     AdoptEpoch,
     AppendRecords,
@@ -62,7 +63,6 @@ from zkserver.zab.peer_events import (
     Truncated,
     TruncateLog,
 )
-
 from .core_driver import MAX_GROUP_BYTES
 from .learner_history import HistoryPart, HistoryUnavailable, LearnerHistory
 from .stats import WrittenGroup

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_runtime.host_matching import covers, normalized_host
-from duolog_runtime.name_lookup import addresses_of
-from duolog_runtime.tls import TlsLayer
+from duolog_runtime.net.name_lookup import addresses_of
+from duolog_runtime.security.host_matching import covers, normalized_host
+from duolog_runtime.security.tls import TlsLayer
 
 MAX_LOOKUPS: Final = 32
 """Maximum number of names that are looked up for one certificate."""

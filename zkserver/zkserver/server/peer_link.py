@@ -25,10 +25,18 @@ from typing import Any, Final
 from duolog_protocol.connection import ServerState
 from duolog_protocol.errors import ConnectionLostError, Error, RemoteProtocolError
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum.peer_decoder import PeerDecoder, PeerStage, Received
-from duolog_protocol.quorum.peer_handshake import check_answer, refuse_invalid_hello
-from duolog_protocol.quorum.quorum_codec import encode_message
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.tuples import NamedTuple
+from duolog_runtime.net.connection import Link, ServerLink
+from duolog_runtime.net.name_lookup import connect_to
+from duolog_runtime.net.progress import is_progress
+from duolog_runtime.security.tls import TlsLayer
+from duolog_runtime.security.tls_context import PeerTls
+from duolog_runtime.supervision import spawn
+
+from ..wire.peer_decoder import PeerDecoder, PeerStage, Received
+from ..wire.peer_handshake import check_answer, refuse_invalid_hello
+from ..wire.quorum_codec import encode_message
+from ..wire.quorum_messages import (
     HANDSHAKE_VERSION,
     PeerHello,
     PeerPurpose,
@@ -37,15 +45,7 @@ from duolog_protocol.quorum.quorum_messages import (
     Ping,
     Pong,
 )
-from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.connection import Link, ServerLink
-from duolog_runtime.name_lookup import connect_to
-from duolog_runtime.progress import is_progress
-from duolog_runtime.supervision import spawn
-from duolog_runtime.tls import TlsLayer
-from duolog_runtime.tls_context import PeerTls
-from zkserver.zab.peer_events import PeerLinkId
-
+from ..zab.peer_events import PeerLinkId
 from .peer_hosts import host_mismatch
 
 ARRIVAL_INTERVAL_MS: Final = 100
@@ -229,7 +229,7 @@ class OutgoingLink(Link, PeerLinkId):
             task.cancel()
 
     def _drop_callbacks(self) -> None:
-        """Remove the callbacks. This also avoids a reference cycle (`duolog_runtime.heap`)."""
+        """Remove the callbacks, which also avoids a cycle (`duolog_runtime.daemon.heap`)."""
         self._on_failed = self._on_closed = _nothing
         self._on_open = self._on_messages = _nothing
 

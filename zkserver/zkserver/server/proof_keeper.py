@@ -10,17 +10,18 @@ import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from duolog_protocol.quorum.quorum_messages import EpochStart
 from duolog_protocol.types import epoch_of
 from duolog_runtime.descriptors import NO_DESCRIPTOR
-from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
-from zkserver.storage.epoch_files import NO_SPACE
-from zkserver.storage.recovery import DataDirectory
-from zkserver.tree.datatree import CONFIG_PATH
-from zkserver.tree.digest import digest_of
-from zkserver.tree.state import ReplicatedState
-from zkserver.zab.epoch_ends import EpochEnds
-from zkserver.zab.lineage import Lineage, epoch_id_of
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor, DiskQueueFullError
+
+from ..storage.epoch_files import NO_SPACE
+from ..storage.recovery import DataDirectory
+from ..tree.datatree import CONFIG_PATH
+from ..tree.digest import digest_of
+from ..tree.state import ReplicatedState
+from ..wire.quorum_messages import EpochStart
+from ..zab.epoch_ends import EpochEnds
+from ..zab.lineage import Lineage, epoch_id_of
 
 
 class ProofKeeper:

@@ -20,14 +20,14 @@ from typing import Final, Protocol
 
 from duolog_protocol.errors import DiskFullError
 from duolog_runtime.clocks import Clock
+from duolog_runtime.daemon.heap import frozen_allocations
 from duolog_runtime.descriptors import NO_DESCRIPTOR
-from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
-from duolog_runtime.heap import frozen_allocations
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor, DiskQueueFullError
 from duolog_runtime.logs import Logger
-from zkserver.storage.epoch_files import NO_SPACE
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.snapshot import SnapshotWriter, read_snapshot
 
+from ..storage.epoch_files import NO_SPACE
+from ..storage.recovery import DataDirectory
+from ..storage.snapshot import SnapshotWriter, read_snapshot
 from .stats import DiskStats
 
 SLICE_BYTES: Final = 128 * 1024

@@ -32,26 +32,19 @@ from typing import TYPE_CHECKING, Final
 from duolog_protocol.errors import DiskFullError
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import epoch_of
-from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.clocks import Clock
-from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor, DiskQueueFullError
 from duolog_runtime.logs import Logger
-from zkserver.core.events import (
-    Append,
-    AppendRefused,
-    Event,
-    MayApply,
-    Received,
-    TimerFired,
-)
-from zkserver.storage.groups import group_bytes
-from zkserver.storage.recovery import DataDirectory
 
+from ..core.events import Append, AppendRefused, Event, MayApply, Received, TimerFired
+from ..storage.groups import group_bytes
+from ..storage.recovery import DataDirectory
+from ..wire.txns import zxid_of
 from .core_driver import MAX_GROUP_BYTES, CoreDriver, DriverOptions, Shell
 from .stats import WrittenGroup
 
 if TYPE_CHECKING:
-    from zkserver.core.core import ZkCore
+    from ..core.core import ZkCore
 
 MAX_GATHER_MS: Final = 1
 """Maximum time that a group waits for more records while clients send requests."""

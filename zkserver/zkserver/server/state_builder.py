@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.zk.txns import decode_txn
-from zkserver.storage.recovery import DataDirectory
-from zkserver.tree.datatree import CONFIG_PATH
-from zkserver.tree.snapshot_loading import load_snapshot
-from zkserver.tree.state import ReplicatedState
-from zkserver.zab.members import parse_config
-from zkserver.zab.membership import Membership, membership_of
+
+from ..storage.recovery import DataDirectory
+from ..tree.datatree import CONFIG_PATH
+from ..tree.snapshot_loading import load_snapshot
+from ..tree.state import ReplicatedState
+from ..wire.txns import decode_txn
+from ..zab.members import parse_config
+from ..zab.membership import Membership, membership_of
 
 
 class DiskStateBuilder:

@@ -16,9 +16,10 @@ from operator import add
 from typing import Final
 
 from duolog_protocol.tuples import NamedTuple
-from zkserver.core.connection import Connection
-from zkserver.core.events import Request
-from zkserver.core.tally import Tally
+
+from ..core.connection import Connection
+from ..core.events import Request
+from ..core.tally import Tally
 
 WINDOW: Final = 1024
 """Number of recent batches that quantiles are calculated from."""

@@ -17,9 +17,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from duolog_runtime.heap import frozen_allocations
-from zkserver.tree.digest import StateDigest
-from zkserver.tree.state import ReplicatedState
+from duolog_runtime.daemon.heap import frozen_allocations
+
+from ..tree.digest import StateDigest
+from ..tree.state import ReplicatedState
 
 MAX_RESULTS: Final = 16
 

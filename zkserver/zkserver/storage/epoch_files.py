@@ -24,7 +24,7 @@ from duolog_protocol.errors import (
     LogOfflineError,
 )
 from duolog_protocol.types import ZXID_EPOCH_LAST
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .file_header import REMEDY, Identity, encode_header, read_header, write_small_file
 

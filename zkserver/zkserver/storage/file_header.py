@@ -15,7 +15,7 @@ from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
 from .removal import open_temporary, publish
 

@@ -12,7 +12,7 @@ import itertools
 from random import Random
 from typing import Final
 
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .epoch_files import EpochFiles, write_identity
 from .file_header import MARKER_BYTES, Identity, encode_header, read_header, write_small_file

@@ -24,9 +24,9 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.zk.txns import zxid_of
-from duolog_runtime.files import File
+from duolog_runtime.disk.files import File
 
+from ..wire.txns import zxid_of
 from .file_header import HEADER_BYTES, MARKER_BYTES
 
 _GROUP: Final = struct.Struct(">8sIIIQQQ")

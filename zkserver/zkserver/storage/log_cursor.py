@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from duolog_protocol.errors import CorruptRecordError
-from duolog_runtime.files import File
+from duolog_runtime.disk.files import File
 
 from .file_header import HEADER_BYTES
 from .groups import Group, GroupReader

@@ -13,7 +13,7 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import DataDirectoryError, StorageError
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .file_header import HEADER_BYTES, Identity, encode_header, read_header, write_small_file
 from .removal import Reason, delete

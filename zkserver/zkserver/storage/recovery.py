@@ -25,7 +25,7 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.types import epoch_of
-from duolog_runtime.files import File, Files, make_directory
+from duolog_runtime.disk.files import File, Files, make_directory
 
 from .epoch_files import IDENTITY, NO_SPACE, EpochFiles, read_identity, was_member, write_identity
 from .file_header import GROWTH_GUIDE, MEMBERS_GUIDE, REMEDY, RESTORE_MEMBERS, Identity

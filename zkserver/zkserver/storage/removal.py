@@ -15,7 +15,7 @@ import re
 from enum import Enum
 from typing import Final
 
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
 TEMPORARY: Final = ".tmp"
 FOREIGN: Final = "foreign"

@@ -18,7 +18,7 @@ from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError, StorageError
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import MAX_CHUNK_BYTES
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .file_header import HEADER_BYTES, Identity, encode_header, read_header
 from .removal import TEMPORARY, Reason, delete, open_temporary, publish

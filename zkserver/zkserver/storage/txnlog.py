@@ -26,9 +26,9 @@ from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError, DiskFullError, LogOfflineError
 from duolog_protocol.tuples import NamedTuple
-from duolog_protocol.zk.txns import zxid_of
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
+from ..wire.txns import zxid_of
 from .epoch_files import NO_SPACE
 from .file_header import (
     HEADER_BYTES,

@@ -20,7 +20,7 @@ import re
 from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .epoch_files import IDENTITY
 from .removal import TEMPORARY, Reason, delete, delete_empty_folder, move, rename_folder

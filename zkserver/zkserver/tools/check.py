@@ -17,26 +17,26 @@ from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, Stora
 from duolog_protocol.remedies import Command
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import epoch_of
-from duolog_runtime.files import Files
-from zkserver.storage.epoch_files import (
+from duolog_runtime.disk.files import Files
+
+from ..storage.epoch_files import (
     ACCEPTED_EPOCH,
     CURRENT_EPOCH,
     EPOCH_MAGIC,
     IDENTITY,
     read_identity,
 )
-from zkserver.storage.file_header import REMEDY, Identity, read_header
-from zkserver.storage.groups import Group
-from zkserver.storage.proof_files import COMMITTED, EPOCH_IDS
-from zkserver.storage.recovery import FAILED_SYNC_FILE, LOCK
-from zkserver.storage.removal import FOREIGN, foreign_folders, set_aside_folders
-from zkserver.storage.snapshot import snapshot_files, snapshot_name
-from zkserver.storage.txnlog import log_files, log_name
-from zkserver.storage.unfinished_import import BEFORE_IMPORT
-from zkserver.tools.inspection import LogScan
-from zkserver.tree.snapshot import Snapshot
-from zkserver.tree.state import ReplicatedState
-
+from ..storage.file_header import REMEDY, Identity, read_header
+from ..storage.groups import Group
+from ..storage.proof_files import COMMITTED, EPOCH_IDS
+from ..storage.recovery import FAILED_SYNC_FILE, LOCK
+from ..storage.removal import FOREIGN, foreign_folders, set_aside_folders
+from ..storage.snapshot import snapshot_files, snapshot_name
+from ..storage.txnlog import log_files, log_name
+from ..storage.unfinished_import import BEFORE_IMPORT
+from ..tree.snapshot import Snapshot
+from ..tree.state import ReplicatedState
+from .inspection import LogScan
 from .read_only import decode, load_named, replay, require_finished_import
 from .salvage import identity_in_headers
 

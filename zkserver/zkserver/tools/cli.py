@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TextIO
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError, StorageError
-from duolog_runtime.output import require_complete_writes
+from duolog_runtime.daemon.output import require_complete_writes
+from duolog_runtime.settings.text_files import NOT_UTF_8
 from duolog_runtime.system.signals import end_at_broken_pipe
-from duolog_runtime.text_files import NOT_UTF_8
 
 if TYPE_CHECKING:
     import argparse
@@ -346,7 +346,7 @@ def _dump_snapshot(options: argparse.Namespace, output: _Output) -> int:
 
 
 def _take(options: argparse.Namespace, output: _Output) -> int:
-    from duolog_runtime.files import RealFiles
+    from duolog_runtime.disk.files import RealFiles
 
     from .taking import take_snapshot
 
@@ -389,9 +389,9 @@ def _import_target(options: argparse.Namespace) -> ImportTarget:
 
 
 def _import(options: argparse.Namespace, output: _Output) -> int:
-    from duolog_runtime.files import RealFiles
-    from zkserver.storage.file_header import Identity
+    from duolog_runtime.disk.files import RealFiles
 
+    from ..storage.file_header import Identity
     from .import_target import import_state
     from .importing import verify_directory
 
@@ -427,7 +427,7 @@ def _import(options: argparse.Namespace, output: _Output) -> int:
 
 def _folders_of(path: str) -> tuple[str, str]:
     """Return the directories of snapshots and of logs that a `zoo.cfg` names."""
-    from duolog_runtime.properties import read_java_properties
+    from duolog_runtime.settings.properties import read_java_properties
 
     try:
         settings = read_java_properties("--from", path)
@@ -524,7 +524,7 @@ def _list_set_aside(options: argparse.Namespace, output: _Output) -> int:
 
 
 def _delete_set_aside(options: argparse.Namespace, output: _Output) -> int:
-    from duolog_runtime.files import RealFiles
+    from duolog_runtime.disk.files import RealFiles
 
     from .set_aside import delete_folders
 

@@ -12,15 +12,15 @@ from typing import Any, Final
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
 from duolog_protocol.types import Acl
-from duolog_protocol.zk.txns import Body, CloseReason, OperationBody, SetAclBody, Txn, TxnKind
-from duolog_runtime.files import Files
-from zkserver.storage.file_header import Identity, read_header
-from zkserver.storage.snapshot import SNAPSHOT_MAGIC, newest_valid, snapshot_name
-from zkserver.storage.txnlog import log_files, log_name
-from zkserver.tools.inspection import LogScan
-from zkserver.tree.datatree import CONTAINER_TTL, Node
-from zkserver.tree.state import ReplicatedState
+from duolog_runtime.disk.files import Files
 
+from ..storage.file_header import Identity, read_header
+from ..storage.snapshot import SNAPSHOT_MAGIC, newest_valid, snapshot_name
+from ..storage.txnlog import log_files, log_name
+from ..tree.datatree import CONTAINER_TTL, Node
+from ..tree.state import ReplicatedState
+from ..wire.txns import Body, CloseReason, OperationBody, SetAclBody, Txn, TxnKind
+from .inspection import LogScan
 from .json_lines import encode_data, hex64
 from .read_only import decode, load_named, require_identity
 

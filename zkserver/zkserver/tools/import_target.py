@@ -14,18 +14,18 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.config import load_config
-from duolog_runtime.files import Files
-from duolog_runtime.properties import read_java_properties
-from zkserver.config import ServerConfig
-from zkserver.core.config import CoreConfig
-from zkserver.storage.epoch_files import read_identity, was_member
-from zkserver.storage.file_header import GROWTH_GUIDE, Identity, write_small_file
-from zkserver.storage.recovery import LOCK
-from zkserver.storage.unfinished_import import MOVED_FILES, move_old_files, settle_import
-from zkserver.tree.state import ReplicatedState
-from zkserver.zoo_config import ensemble_of, read_myid
+from duolog_runtime.daemon.config import load_config
+from duolog_runtime.disk.files import Files
+from duolog_runtime.settings.properties import read_java_properties
 
+from ..config import ServerConfig
+from ..core.config import CoreConfig
+from ..storage.epoch_files import read_identity, was_member
+from ..storage.file_header import GROWTH_GUIDE, Identity, write_small_file
+from ..storage.recovery import LOCK
+from ..storage.unfinished_import import MOVED_FILES, move_old_files, settle_import
+from ..tree.state import ReplicatedState
+from ..zoo_config import ensemble_of, read_myid
 from .importing import Imported, drop_sessions, forget_members, write_directory
 from .json_lines import state_lines
 from .read_only import read_state

@@ -17,12 +17,19 @@ from typing import TYPE_CHECKING, Final
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, StorageError
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import counter_of, epoch_of
-from duolog_protocol.zk.txns import Body, CloseReason, TxnKind
-from duolog_runtime.files import Files
-from zkserver.storage.file_header import Identity
-from zkserver.storage.recovery import DataDirectory
-from zkserver.tools.seeding import seed_directory
-from zkserver.tools.zookeeper_files import (
+from duolog_runtime.disk.files import Files
+
+from ..storage.file_header import Identity
+from ..storage.recovery import DataDirectory
+from ..tree.datatree import CONFIG_PATH
+from ..tree.snapshot import Snapshot
+from ..tree.snapshot_loading import load_snapshot
+from ..tree.state import ReplicatedState
+from ..wire.txns import Body, CloseReason, TxnKind
+from .read_only import decode
+from .read_only import replay as replay_txn
+from .seeding import seed_directory
+from .zookeeper_files import (
     ACCEPTED_EPOCH,
     CURRENT_EPOCH,
     VERSION_FOLDER,
@@ -37,17 +44,10 @@ from zkserver.tools.zookeeper_files import (
     require_snapshots,
     snapshot_files,
 )
-from zkserver.tree.datatree import CONFIG_PATH
-from zkserver.tree.snapshot import Snapshot
-from zkserver.tree.snapshot_loading import load_snapshot
-from zkserver.tree.state import ReplicatedState
-
-from .read_only import decode
-from .read_only import replay as replay_txn
 from .zookeeper_replay import Replay
 
 if TYPE_CHECKING:
-    from zkserver.tools.zookeeper_format import ForeignTxn
+    from .zookeeper_format import ForeignTxn
 
 CHUNK_BYTES: Final = 1024 * 1024
 MAX_SNAPSHOTS: Final = 100

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.zk.txns import zxid_of
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from ..storage.file_header import HEADER_BYTES, Identity
 from ..storage.groups import Group, GroupReader
 from ..storage.txnlog import check_no_gap, check_reaches, log_files, log_name, open_log
+from ..wire.txns import zxid_of
 
 _MAX_REREADS: Final = 100
 

@@ -24,12 +24,12 @@ from typing import Any, Final
 from duolog_protocol.errors import StorageError
 from duolog_protocol.types import Acl
 from duolog_protocol.zk.paths import parent_of
-from duolog_protocol.zk.txns import MAX_TTL_MS
-from zkserver.tree.datatree import CONTAINER_TTL, SYSTEM_PATHS, DataTree, Node
-from zkserver.tree.quota import Quotas
-from zkserver.tree.session_tracker import Session
-from zkserver.tree.state import ReplicatedState
 
+from ..tree.datatree import CONTAINER_TTL, SYSTEM_PATHS, DataTree, Node
+from ..tree.quota import Quotas
+from ..tree.session_tracker import Session
+from ..tree.state import ReplicatedState
+from ..wire.txns import MAX_TTL_MS
 from .limits import acl_problem, node_problem
 
 FORMAT: Final = "zkserver-export"

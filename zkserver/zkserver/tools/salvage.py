@@ -12,13 +12,13 @@ import os
 
 from duolog_protocol.errors import CorruptRecordError, StorageError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
-from zkserver.storage.file_header import Identity, read_header
-from zkserver.storage.removal import foreign_folders
-from zkserver.storage.snapshot import SNAPSHOT_MAGIC, newest_valid, snapshot_files, snapshot_name
-from zkserver.storage.txnlog import LOG_MAGIC, log_files, log_name
-from zkserver.tree.state import ReplicatedState
+from duolog_runtime.disk.files import Files
 
+from ..storage.file_header import Identity, read_header
+from ..storage.removal import foreign_folders
+from ..storage.snapshot import SNAPSHOT_MAGIC, newest_valid, snapshot_files, snapshot_name
+from ..storage.txnlog import LOG_MAGIC, log_files, log_name
+from ..tree.state import ReplicatedState
 from .inspection import read_records
 from .read_only import decode, load_named, replay
 

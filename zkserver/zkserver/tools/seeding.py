@@ -17,7 +17,7 @@ from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError
 from duolog_protocol.types import ZXID_EPOCH_LAST, epoch_of
-from duolog_runtime.files import Files, make_directory
+from duolog_runtime.disk.files import Files, make_directory
 
 from ..storage.epoch_files import EpochFiles, write_identity
 from ..storage.file_header import Identity

@@ -10,12 +10,12 @@ from collections.abc import Iterator, Sequence
 
 from duolog_protocol.errors import DataDirectoryError, StorageError
 from duolog_protocol.remedies import Command
-from duolog_runtime.files import Files
-from zkserver.storage.recovery import LOCK
-from zkserver.storage.removal import FOREIGN, delete_set_aside, set_aside_folders
-from zkserver.storage.snapshot import snapshot_files, snapshot_name
-from zkserver.storage.txnlog import log_files, log_name
+from duolog_runtime.disk.files import Files
 
+from ..storage.recovery import LOCK
+from ..storage.removal import FOREIGN, delete_set_aside, set_aside_folders
+from ..storage.snapshot import snapshot_files, snapshot_name
+from ..storage.txnlog import log_files, log_name
 from .inspection import LogScan
 
 

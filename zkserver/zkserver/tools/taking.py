@@ -17,14 +17,14 @@ from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.snapshot import SnapshotWriter
-from zkserver.tree.datatree import CONFIG_PATH
-from zkserver.tree.snapshot import Snapshot
-from zkserver.tree.snapshot_loading import load_snapshot
-from zkserver.tree.state import ReplicatedState
+from duolog_runtime.disk.files import Files
 
+from ..storage.recovery import DataDirectory
+from ..storage.snapshot import SnapshotWriter
+from ..tree.datatree import CONFIG_PATH
+from ..tree.snapshot import Snapshot
+from ..tree.snapshot_loading import load_snapshot
+from ..tree.state import ReplicatedState
 from .read_only import decode, load_named, replay, require_identity
 
 CHUNK_BYTES: Final = 1024 * 1024

@@ -24,7 +24,7 @@ from typing import Final
 from duolog_protocol.batches.compression import Codec, DecompressionError, decompress
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
 from .zookeeper_format import (
     FILE_HEADER,

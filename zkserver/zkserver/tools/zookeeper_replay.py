@@ -17,7 +17,13 @@ from typing import Final
 from duolog_protocol.errors import StorageError
 from duolog_protocol.types import Acl, counter_of, epoch_of
 from duolog_protocol.zk.paths import parent_of, path_problem
-from zkserver.tools.zookeeper_format import (
+
+from ..tree.datatree import SYSTEM_PATHS, DataTree, Node, wrap_int32
+from ..tree.quota import QUOTA_ROOT, Quotas
+from ..tree.session_tracker import Session
+from ..tree.state import ReplicatedState
+from .limits import acl_problem, node_problem
+from .zookeeper_format import (
     Create,
     Delete,
     EndSession,
@@ -31,12 +37,6 @@ from zkserver.tools.zookeeper_format import (
     special_owner,
     special_ttl_ms,
 )
-from zkserver.tree.datatree import SYSTEM_PATHS, DataTree, Node, wrap_int32
-from zkserver.tree.quota import QUOTA_ROOT, Quotas
-from zkserver.tree.session_tracker import Session
-from zkserver.tree.state import ReplicatedState
-
-from .limits import acl_problem, node_problem
 
 CONFIG: Final = "/zookeeper/config"
 STATS: Final = "/zookeeper_stats"

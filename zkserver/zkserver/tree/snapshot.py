@@ -21,7 +21,7 @@ bits, and "u8+bytes" a length followed by that many bytes).
 
 `secret` is the secret of the session passwords. `level` is the ensemble's feature level, and exists
 only in version 2 of the format. `creates` counts the children that were ever created below a node.
-A Txn is a transaction in the log; the module `duolog_protocol.zk.txns` defines its encoding.
+A Txn is a transaction in the log; the module `zkserver.wire.txns` defines its encoding.
 
 Parents come before their children, and sessions before the nodes they own. Chunk boundaries have no
 meaning: an item may extend over several chunks. The module `snapshot_loading` reads this format.
@@ -34,8 +34,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from duolog_protocol.types import MAX_CHUNK_BYTES
-from duolog_protocol.zk.txns import encode_acl, escape
 
+from ..wire.txns import encode_acl, escape
 from .datatree import Node
 from .state import ReplicatedState
 

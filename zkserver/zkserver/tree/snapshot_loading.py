@@ -16,8 +16,8 @@ from typing import Any, Final
 from duolog_protocol.errors import DecodeError, StorageError
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
 from duolog_protocol.zk.paths import path_problem
-from duolog_protocol.zk.txns import ESCAPE, MAX_TTL_MS, MAX_TXN_BYTES, RecordReader
 
+from ..wire.txns import ESCAPE, MAX_TTL_MS, MAX_TXN_BYTES, RecordReader
 from .datatree import CONTAINER_TTL, SYSTEM_PATHS, DataTree, Node
 from .quota import Quotas
 from .session_tracker import Session

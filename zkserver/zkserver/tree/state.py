@@ -17,7 +17,8 @@ from duolog_protocol.errors import StorageError
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, EventType, Stat, counter_of, epoch_of
 from duolog_protocol.zk.paths import parent_of, path_problem
-from duolog_protocol.zk.txns import (
+
+from ..wire.txns import (
     Body,
     CloseSessionBody,
     CreateBody,
@@ -31,7 +32,6 @@ from duolog_protocol.zk.txns import (
     TxnKind,
     close_session_path_bytes,
 )
-
 from .datatree import (
     CONFIG_PATH,
     CONTAINER_TTL,

@@ -8,4 +8,6 @@ Begin with the transcripts of an election and a write in `docs/concepts/zab.md`.
 4. `synchronization`: whether a follower gets records, a truncation or a snapshot.
 5. `broadcast`: when a proposal is committed. `quorum` says what counts as a majority.
 6. `ledger`: what is on this server's disk, and what is still being written.
+
+It imports only `wire`.
 """

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from duolog_protocol.quorum.quorum_messages import Proposal
-
+from ..wire.quorum_messages import Proposal
 from .quorum import Quorums
 
 

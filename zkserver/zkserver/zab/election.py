@@ -54,9 +54,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
 from duolog_protocol.tuples import NamedTuple
 
+from ..wire.quorum_messages import Notification, PeerState, Vote
 from .membership import Membership
 from .peer_config import PeerConfig
 from .peer_events import Notify

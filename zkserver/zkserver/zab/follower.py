@@ -24,7 +24,9 @@ from enum import Enum, auto
 from typing import Final
 
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import epoch_of
+
+from ..wire.quorum_messages import (
     Ack,
     AckEpoch,
     ChunkStored,
@@ -47,8 +49,6 @@ from duolog_protocol.quorum.quorum_messages import (
     Truncate,
     UpToDate,
 )
-from duolog_protocol.types import epoch_of
-
 from .ledger import Ledger
 from .peer_config import PeerConfig
 from .peer_events import CloseLink, Dial, DropSnapshot, PeerLinkId, SendMessage, Serve

@@ -30,7 +30,9 @@ from enum import IntEnum
 from typing import Final
 
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import ZXID_EPOCH_LAST, epoch_of
+
+from ..wire.quorum_messages import (
     Ack,
     AckEpoch,
     ChunkStored,
@@ -50,8 +52,6 @@ from duolog_protocol.quorum.quorum_messages import (
     Truncate,
     UpToDate,
 )
-from duolog_protocol.types import ZXID_EPOCH_LAST, epoch_of
-
 from .broadcast import Broadcast
 from .ledger import Ledger
 from .membership import Membership

@@ -22,9 +22,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from duolog_protocol.quorum.quorum_messages import EpochStart, HistoryProof
 from duolog_protocol.types import ZXID_COUNTER_LAST
 
+from ..wire.quorum_messages import EpochStart, HistoryProof
 from .epoch_ends import EpochEnds
 from .lineage import Lineage
 from .membership import Membership, Memberships

@@ -16,8 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from hashlib import blake2b
 
-from duolog_protocol.quorum.quorum_messages import MAX_EPOCH_STARTS, EpochStart, HistoryProof
 from duolog_protocol.types import epoch_of
+
+from ..wire.quorum_messages import MAX_EPOCH_STARTS, EpochStart, HistoryProof
 
 
 def epoch_id_of(content: bytes) -> int:

@@ -25,8 +25,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from duolog_protocol.errors import DecodeError
-from duolog_protocol.zk.txns import TxnKind, decode_txn, is_of_the_ensemble
 
+from ..wire.txns import TxnKind, decode_txn, is_of_the_ensemble
 from .members import Member, parse_config
 from .quorum import Quorums
 

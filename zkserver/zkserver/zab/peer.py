@@ -27,13 +27,7 @@ from __future__ import annotations
 import random
 from typing import Any, Final
 
-from duolog_protocol.quorum.quorum_messages import (
-    LearnerMessage,
-    Notification,
-    PeerState,
-    Vote,
-)
-
+from ..wire.quorum_messages import LearnerMessage, Notification, PeerState, Vote
 from .election import NO_VOTE, Decision, Looking, reply_to_looking
 from .epoch_ends import EpochEnds
 from .follower import Follower

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from duolog_protocol.quorum.quorum_messages import LeaderMessage, LearnerMessage, Notification
-
+from ..wire.quorum_messages import LeaderMessage, LearnerMessage, Notification
 from .membership import Membership
 
 

@@ -22,7 +22,7 @@ from duolog_runtime.clocks import RealClock
 
 from ...operations.cluster_state import counted, read_state
 from ...operations.plans import ChangePlan
-from ...operations.record_lines import line_of
+from ...operations.records.record_lines import line_of
 from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.samples import calls_of

@@ -17,7 +17,7 @@ from rich.filesize import decimal
 from duolog import Admin, TopicPartition
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import ManualPage
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.cluster_state import counted
 from ...operations.throttles import throttled_brokers

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.topic_plans import plan_broker_settings
 from ..common import table

@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from duolog import Admin, TopicPartition, ZkClient
-from duolog.core.zk_session import parse_hosts
 from duolog.values import PartitionDescription
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.addresses import join_address
 from duolog_protocol.errors import Error
 from duolog_protocol.problem_kinds import Kind
 from duolog_protocol.remedies import Report, duolog
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.cluster_state import (
     FORBIDDEN,

@@ -17,7 +17,7 @@ from duolog.admin import any_group
 from duolog.arguments import exact_ms
 from duolog.values import OffsetSpec
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.group_plans import plan_reset
 from ...operations.resets import nearest_offsets

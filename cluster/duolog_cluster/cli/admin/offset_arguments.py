@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from duolog import TopicPartition
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.resets import by_topic
 

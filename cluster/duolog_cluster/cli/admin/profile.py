@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Sequence
 
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ..common import parser, sentence, table
 from ..common.credentials import add_login

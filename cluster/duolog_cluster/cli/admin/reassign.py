@@ -13,7 +13,7 @@ from typing import Final
 from duolog import Admin, TopicPartition
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import duolog
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.plans import ChangePlan
 from ...operations.throttles import remove_throttle, set_throttle

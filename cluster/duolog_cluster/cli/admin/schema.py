@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from duolog_protocol.errors import Error
 from duolog_registry.schemas import MAX_SCHEMA_BYTES
-from duolog_runtime.text_files import read_small_text
+from duolog_runtime.settings.text_files import read_small_text
 
 from ...extras import require
 from ...operations.access_plans import require_plain_name

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from duolog import Error
-from duolog_runtime.text_files import read_secret
+from duolog_runtime.settings.text_files import read_secret
 
 from ...operations.access_plans import plan_password
 from ..common import add_bootstrap, parser, run_async, sentence, table

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.addresses import parse_address
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ..output import without_password
 from .profiles import KEYS, VARIABLE, Fallback, Inherited, read_profiles, state_path
@@ -229,8 +229,8 @@ def _background_cluster() -> Iterator[ClusterSource]:
     """Yield the cluster that `duolog up --detach` has started for this project, if there is one."""
     if not any(Path(state_path()).glob("*/record.json")):  # spares most commands the imports
         return
-    from ..servers.detached_state import STATUS, listed_clusters
-    from ..servers.selection import nearest
+    from .detached_selection import nearest
+    from .detached_state import STATUS, listed_clusters
 
     try:
         directory = Path.cwd()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from duolog_protocol.remedies import Context
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from .advice_context import context_of
 from .credentials import ConnectionOptions, connection_of

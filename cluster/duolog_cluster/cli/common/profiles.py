@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 VARIABLE: Final = "DUOLOG_PROFILE"
 FILES: Final = (
@@ -74,7 +74,7 @@ def read_profiles() -> Profiles:
         return Profiles("", {})
     import tomllib
 
-    from duolog_runtime.text_files import read_small_text
+    from duolog_runtime.settings.text_files import read_small_text
 
     try:
         found = tomllib.loads(read_small_text("profiles", path))

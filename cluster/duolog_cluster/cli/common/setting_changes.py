@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
-from duolog_runtime.config import BYTE_UNITS, whole_number
-from duolog_runtime.problems import UsageError
+from duolog_runtime.daemon.config import BYTE_UNITS, whole_number
+from duolog_runtime.settings.problems import UsageError
 
 from ...units import without_unit
 

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from duolog import Error
 from duolog.admin.batches import Brokers
 from duolog.brokers.connection import parse_servers
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.remedies import duolog
-from duolog_runtime.connection import describe_os_error
-from duolog_runtime.name_lookup import open_streams
+from duolog_runtime.net.connection import describe_os_error
+from duolog_runtime.net.name_lookup import open_streams
 
 from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say, warn

@@ -12,7 +12,7 @@ from duolog import Error
 from duolog.producer.bulk import RecordColumns
 
 from ...operations.record_line_parsing import parse_lines
-from ...operations.record_lines import is_entry
+from ...operations.records.record_lines import is_entry
 from ..common.text_input import Line, Lines, read_lines, read_pieces
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Final
 
 from duolog_protocol.batches.record_decoding import Headers
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.records.tables import RecordTable, once_each
 from ..common import ESCAPE, escape

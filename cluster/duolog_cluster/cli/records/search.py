@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from duolog_registry.serde import Serde
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...extras import require_filter
 from ...operations.records.selection import ALL_TIMES, Selection, TimeRange, View

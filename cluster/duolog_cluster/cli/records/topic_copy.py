@@ -16,7 +16,7 @@ from duolog.admin.batches import Brokers
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.errors import UnknownTopicOrPartitionError
 from duolog_protocol.remedies import render
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.own_state import losses_of_writing
 from ...operations.phrases import counted

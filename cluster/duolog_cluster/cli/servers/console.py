@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.remedies import SOME_ADDRESS, Context
 
 from ...extras import require

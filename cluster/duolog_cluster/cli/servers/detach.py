@@ -21,16 +21,14 @@ from typing import Any, Final
 
 from duolog_protocol.addresses import split_address
 from duolog_protocol.errors import Error
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 from duolog_runtime.system.background import fork_into_background, open_standard_streams
 from duolog_runtime.system.private_sockets import serve_privately
 from duolog_runtime.system.processes import share_lock_with_guards
 
 from ...launch.processes import METADATA_LOST
-from ..interrupts import on_interrupt
-from ..output import error_text
-from .announcement import Announcement
-from .detached_state import (
+from ..common.detached_selection import nearest
+from ..common.detached_state import (
     POLL_SECONDS,
     RESTART,
     STATUS,
@@ -41,9 +39,12 @@ from .detached_state import (
     listed_clusters,
     state_directory,
 )
+from ..common.projects import folder_id, forget_folder, project_of, remember_folder
+from ..interrupts import on_interrupt
+from ..output import error_text
+from .announcement import Announcement
 from .launch_options import LaunchOptions
 from .launcher import say
-from .projects import folder_id, forget_folder, project_of, remember_folder
 from .readiness import (
     BROKER_FOLDERS,
     ZK_FOLDERS,
@@ -52,7 +53,6 @@ from .readiness import (
     require_whole_directory,
     silent_servers,
 )
-from .selection import nearest
 
 _ROTATION_SECONDS: Final = 1.0
 

@@ -12,8 +12,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from ..common import parser
-from .detached_state import POLL_SECONDS, STOP, WAIT_SECONDS, DetachedCluster, listed_clusters
-from .selection import add_selection, select
+from ..common.detached_selection import add_selection, select
+from ..common.detached_state import (
+    POLL_SECONDS,
+    STOP,
+    WAIT_SECONDS,
+    DetachedCluster,
+    listed_clusters,
+)
 
 
 def run(words: Sequence[str]) -> int:

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, closing, redirect_stderr, redirect_s
 from http import HTTPStatus
 
 from duolog_protocol.errors import Error
-from duolog_runtime.http_server import (
+from duolog_runtime.daemon.http_server import (
     HttpRequest,
     HttpResponse,
     HttpServer,

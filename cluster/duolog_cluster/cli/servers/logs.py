@@ -11,8 +11,8 @@ from typing import Final
 from duolog_protocol.errors import Error
 
 from ..common import parser
-from .detached_state import listed_clusters
-from .selection import add_selection, select
+from ..common.detached_selection import add_selection, select
+from ..common.detached_state import listed_clusters
 
 _FOLLOW_SECONDS: Final = 0.1
 

@@ -10,18 +10,18 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from duolog_protocol.errors import ConfigError, Error
-from duolog_runtime.config import exit_on_config_error, is_loopback, require
-from duolog_runtime.given import GivenSettings
-from duolog_runtime.heap import without_collections
+from duolog_runtime.daemon.config import exit_on_config_error, is_loopback, require
+from duolog_runtime.daemon.heap import without_collections
+from duolog_runtime.daemon.tasks import announce, run_daemon
 from duolog_runtime.logs import DaemonLogs
-from duolog_runtime.problems import SettingErrors
-from duolog_runtime.tasks import announce, run_daemon
+from duolog_runtime.settings.given import GivenSettings
+from duolog_runtime.settings.problems import SettingErrors
 
 from ...launch.arguments import kafka_name, topic_of
 from ...launch.description import ClusterDescription, DataLayout
 
 if TYPE_CHECKING:
-    from kbroker.config import BrokerConfig
+    from kbroker.settings.broker_config import BrokerConfig
 
 T = TypeVar("T")
 _BROKERS_WAIT_S: Final = 600
@@ -126,7 +126,7 @@ def run_node(options: NodeOptions) -> int:
     """Run the servers of the roles in the options, and return the exit status."""
     with without_collections():
         from kbroker.__main__ import serve
-        from kbroker.config import listener_security
+        from kbroker.settings.broker_config import listener_security
         from kbroker.settings.kafka_config import KafkaSettings
         from zkserver.config import ServerConfig
         from zkserver.core.config import CoreConfig

@@ -20,11 +20,11 @@ from typing import Final
 from duolog_protocol.addresses import parse_address
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import ManualPage
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 
 from ...launch.zk_members import MEMBERS_FILE
+from ..common.detached_state import ClusterRecord
 from .announcement import Announcement
-from .detached_state import ClusterRecord
 
 ANSWER_SECONDS: Final = 10.0
 """Time in which a server must respond to count as ready."""
@@ -62,7 +62,7 @@ def require_whole_directory(data: str, *, is_temporary: bool) -> None:
 
 def _lists_topics(directory: Path) -> bool:
     """A first start can fail between the zkserver and the broker, which loses nothing."""
-    from kbroker.controller.znodes import TOPICS
+    from kbroker.metadata.znodes import TOPICS
     from zkserver.tools.read_only import read_state
 
     try:

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from duolog_runtime.heap import set_survivors_aside, without_collections
-from duolog_runtime.tasks import refuse_optimized_python
+from duolog_runtime.daemon.heap import set_survivors_aside, without_collections
+from duolog_runtime.daemon.tasks import refuse_optimized_python
 
 from .node_roles import options_of, run_node
 

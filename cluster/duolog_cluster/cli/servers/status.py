@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ..common import parser
+from ..common.detached_selection import add_selection, select
+from ..common.detached_state import STATUS, DetachedCluster
 from .announcement import Announcement
-from .detached_state import STATUS, DetachedCluster
 from .launcher import say
 from .readiness import lost_files, silent_servers
-from .selection import add_selection, select
 
 _ANSWER_SECONDS: Final = 5.0
 _ADDRESSES: Final = ("bootstrap_servers", "zookeeper", "registry_url", "console_url", "faults_url")

@@ -19,7 +19,7 @@ from typing import Final
 from duolog import ZkClient
 from duolog_protocol.errors import ConfigError, Error, ZkError
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ..common import add_wire_protocol, add_zookeeper, parser, run_async, sentence
 from ..common.credentials import add_credentials

@@ -17,7 +17,7 @@ from typing import Any, Final
 from duolog import ZkClient
 from duolog_protocol.errors import Error, NodeExistsError, NoNodeError, NotEmptyError
 from duolog_protocol.zk.paths import parent_of
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.own_state import losses_of_znodes
 from ...operations.plans import ChangePlan

@@ -20,11 +20,11 @@ from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.errors import NoAuthError
 from duolog_protocol.problem_kinds import Kind
 from duolog_protocol.remedies import ManualPage
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 from zkserver.zab.members import Member
 
 from ...operations.health.diagnosis import ClusterFinding, diagnose, lines_of

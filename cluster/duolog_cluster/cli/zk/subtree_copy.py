@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from duolog import ZkClient
-from duolog_runtime.problems import UsageError
+from duolog_runtime.settings.problems import UsageError
 
 from ...operations.phrases import counted
 from ...operations.znode_copy import SubtreeCopy, list_source

@@ -20,7 +20,7 @@ from duolog_protocol.broker.admin_messages import (
     ResourceType,
 )
 from duolog_protocol.errors import UnknownTopicOrPartitionError, broker_error_about
-from duolog_runtime.properties import read_java_properties
+from duolog_runtime.settings.properties import read_java_properties
 
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of

@@ -16,7 +16,7 @@ from duolog import Admin, AuthorizationError, GroupIdNotFoundError, UnknownTopic
 from duolog.admin.any_group import positions
 from duolog.values import GroupDescription, GroupListing, GroupMember
 from duolog_protocol.errors import NonEmptyGroupError
-from kbroker.groups.hashing import partition_of
+from kbroker.coordinator.pure.hashing import partition_of
 
 from ...cli.admin.group_offsets import Change, ResetTarget, partitions_of, reset, timestamp_of
 from ...cli.common import run_async

@@ -8,7 +8,7 @@ from typing import Final
 
 from duolog_protocol.addresses import join_address, split_address
 from duolog_protocol.errors import Error
-from duolog_runtime.config import require
+from duolog_runtime.daemon.config import require
 from kbroker.settings.kafka_listeners import KafkaListeners, protocol_of
 
 from ...cli.common import run_async

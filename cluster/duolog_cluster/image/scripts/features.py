@@ -17,7 +17,7 @@ from duolog_protocol.broker.cluster_messages import (
 from duolog_protocol.kafka.api_versions import KafkaApiVersionsResponse
 from duolog_protocol.kafka.metadata_versions import KAFKA_4_4, METADATA_VERSION, RELEASES
 from duolog_runtime.version import VERSION
-from kbroker.controller.features import SUPPORTED
+from kbroker.metadata.features import SUPPORTED
 
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of

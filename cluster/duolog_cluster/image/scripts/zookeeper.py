@@ -19,7 +19,7 @@ from duolog_protocol import errors
 from duolog_protocol.addresses import split_address
 from duolog_protocol.zk.stored_keys import without_keys
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
-from duolog_runtime.config import is_loopback, require
+from duolog_runtime.daemon.config import is_loopback, require
 
 from ...cli.common import run_async
 from ...cli.common.credentials import ConnectionOptions
@@ -175,8 +175,8 @@ async def store_passwords(
     `added` has a password and iterations for each mechanism. As in Kafka, the ACLs of the znodes
     decide, and a new znode is closed if the script has a login. Returns False if the ACLs refuse.
     """
-    from duolog_runtime.sasl_client import ITERATIONS, salted_password
-    from kbroker.access import quotas, users, znodes
+    from duolog_runtime.security.sasl_client import ITERATIONS, salted_password
+    from kbroker.security.pure import quotas, users, znodes
 
     settings = {}
     for name, (password, iterations) in added.items():

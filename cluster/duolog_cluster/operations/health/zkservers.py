@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from duolog import Error, ZkClient
-from duolog.core.zk_session import parse_hosts
+from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.errors import AuthFailedError, NoNodeError, SaslAuthRequiredError
 from duolog_protocol.problem_kinds import Kind
 from duolog_protocol.remedies import Report
@@ -104,7 +104,7 @@ async def missing_metadata(hosts: str, timeout: float) -> str:
 
 async def _stored_cluster_id(hosts: str, chroot: str, timeout: float) -> str | None:
     """Return the id of the cluster below a chroot; empty if there is none, None if unreadable."""
-    from kbroker.controller import znodes  # would slow down every health check
+    from kbroker.metadata import znodes  # would slow down every health check
 
     client = ZkClient(hosts.partition("/")[0], client_name=COMMAND_CLIENT_NAME)
     try:

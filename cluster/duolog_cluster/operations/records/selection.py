@@ -15,7 +15,7 @@ from duolog import AuthorizationError
 from duolog_protocol.batches.record_decoding import Headers
 from duolog_registry.serde import Decoded, Framed, Serde, framed
 
-from ..record_lines import as_texts
+from .record_lines import as_texts
 from .tables import RecordTable, header_columns
 from .text_search import Search
 from .texts import Found, Shown, shown_of

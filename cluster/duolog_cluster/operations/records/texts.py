@@ -12,7 +12,7 @@ import msgpack
 from duolog_protocol.batches.record_decoding import Record
 from duolog_registry.serde import Decoded
 
-from ..record_lines import as_text
+from .record_lines import as_text
 
 SCHEMA_TYPES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
 _MAX_PARSED_BYTES: Final = 2 << 20

@@ -27,7 +27,7 @@ from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Columns, decode_columns
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
 from duolog_protocol.checksums import Buffer
-from duolog_runtime.heap import reuse_large_buffers
+from duolog_runtime.daemon.heap import reuse_large_buffers
 
 from .batches import batches_of
 from .tables import OBJECT_BYTES, RecordTable

@@ -14,7 +14,7 @@ from typing import Final
 from duolog_protocol.broker.broker_messages import LIST_OFFSETS
 from duolog_protocol.broker.group_messages import JOIN_GROUP, OFFSET_FETCH, OffsetFetchGroup
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.groups.coordinator import PartitionCoordinator
+from kbroker.groups.pure.coordinator import PartitionCoordinator
 
 from ..faults.exchange import Connection, Exchange
 from ..observation.members import GroupMember, ObservedConsumers

@@ -28,8 +28,8 @@ from typing import Any, Final
 from duolog_protocol.broker.classic_subscriptions import Assignment, encode_assignment
 from duolog_protocol.broker.consumer_group_messages import CONSUMER_GROUP_HEARTBEAT
 from duolog_protocol.broker.group_messages import HEARTBEAT, OFFSET_COMMIT, SYNC_GROUP
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.group import Group
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.groups.pure.group import Group
 
 from ..faults.exchange import Connection, Exchange, Partition
 from ..faults.group_faults import evict, rebalance

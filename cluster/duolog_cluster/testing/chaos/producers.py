@@ -20,8 +20,8 @@ from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.broker.broker_messages import ProducePartitionResponse, ProduceResponse
 from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.transactions.coordinator import PartitionTransactions
-from kbroker.transactions.state_records import State
+from kbroker.transactions.pure.coordinator import PartitionTransactions
+from kbroker.transactions.pure.state_records import State
 
 from ..faults.exchange import Connection, Exchange, Partition
 from ..member import CHAOS_CLIENT_ID

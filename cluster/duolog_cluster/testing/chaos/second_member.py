@@ -24,8 +24,8 @@ from duolog_protocol.broker.group_messages import (
     SyncGroupRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.groups.classic.members import ClientIdentity
-from kbroker.groups.coordinator import PartitionCoordinator
+from kbroker.groups.pure.classic.members import ClientIdentity
+from kbroker.groups.pure.coordinator import PartitionCoordinator
 
 from ..faults.group_faults import evict
 from ..member import CHAOS_CLIENT_ID

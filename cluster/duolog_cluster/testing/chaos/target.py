@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from kbroker.controller.metadata_image import MetadataImage
+from kbroker.metadata.metadata_image import MetadataImage
 
 from ..faults.zk_interceptor import ZkCaller
 from ..member import Member

@@ -15,11 +15,11 @@ from duolog.admin import any_group
 from duolog.values import OffsetSpec
 from duolog_protocol.broker.group_messages import OffsetCommitPartition, OffsetCommitRequest
 from duolog_protocol.errors import ConfigError, Error, broker_error
-from kbroker.groups.consumers.group import ConsumerGroup
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.group import Group
-from kbroker.groups.shares.group import ShareGroup
-from kbroker.server.coordinators.share_partitions import MOVED
+from kbroker.groups.pure.consumers.group import ConsumerGroup
+from kbroker.groups.pure.coordinator import PartitionCoordinator
+from kbroker.groups.pure.group import Group
+from kbroker.groups.pure.shares.group import ShareGroup
+from kbroker.shares.share_partitions import MOVED
 
 from ..member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, serving
 

@@ -7,7 +7,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from duolog_protocol.errors import ConfigError, Error
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 from kbroker.server.broker import Broker
 
 from ..member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, find_member, on_its_loop

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from duolog_runtime.connection import ServerLink
-from duolog_runtime.tls import TlsLayer
+from duolog_runtime.net.connection import ServerLink
+from duolog_runtime.security.tls import TlsLayer
 
 from ..member import Member
 from .request_faults import RequestFault, RequestFaults

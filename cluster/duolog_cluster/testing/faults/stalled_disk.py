@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from duolog_runtime.disk import DiskClosedError, DiskExecutor
+from duolog_runtime.disk.executor import DiskClosedError, DiskExecutor
 
 T = TypeVar("T")
 

@@ -20,7 +20,7 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from kbroker.storage.log import Log
 from kbroker.storage.maintenance import LogJob
-from kbroker.transactions.state_records import State
+from kbroker.transactions.pure.state_records import State
 
 from ..member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, on_its_loop, serving
 from .request_faults import checked_seconds

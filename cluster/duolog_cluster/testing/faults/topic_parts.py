@@ -13,7 +13,7 @@ from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import transaction_messages as txn
-from kbroker.access.check import Check, name_of
+from kbroker.security.pure.check import Check, name_of
 
 REASON: Final = "this error was injected by a test"
 _NAME_LISTS: Final = {"topics", "names", "subscribed_topics", "subscribed_topic_names"}

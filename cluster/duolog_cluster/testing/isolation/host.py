@@ -18,10 +18,10 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
+from duolog_runtime.daemon.tasks import loop_factory
 from duolog_runtime.system import raise_file_limit
 from duolog_runtime.system.owner import read_stdin
 from duolog_runtime.system.private_sockets import serve_privately
-from duolog_runtime.tasks import loop_factory
 
 from ...security.tokens import Issuer
 from ..cluster import Cluster

@@ -11,8 +11,8 @@ from functools import partial
 
 from duolog import Admin, TopicPartition
 from duolog_protocol.errors import Error
-from kbroker.controller.leader_election import isr_with_current_epoch
-from kbroker.controller.metadata_image import MetadataImage, PartitionImage
+from kbroker.controller.pure.leader_election import isr_with_current_epoch
+from kbroker.metadata.metadata_image import MetadataImage, PartitionImage
 
 from ..member import POLL_SECONDS, SERVE_SECONDS, Member, find_member, serving
 

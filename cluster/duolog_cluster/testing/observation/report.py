@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kbroker.controller.metadata_image import MetadataImage
+from kbroker.metadata.metadata_image import MetadataImage
 
 from ..member import Member
 from .partitions import describe_partition

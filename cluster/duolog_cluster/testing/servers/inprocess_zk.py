@@ -14,8 +14,8 @@ from typing import Any
 
 from duolog_protocol.errors import LogOfflineError
 from duolog_runtime.clocks import Clock
-from duolog_runtime.disk import DiskExecutor
-from duolog_runtime.files import Files
+from duolog_runtime.disk.executor import DiskExecutor
+from duolog_runtime.disk.files import Files
 from duolog_runtime.logs import Logger
 from duolog_runtime.supervision import supervised
 from zkserver.config import ServerConfig

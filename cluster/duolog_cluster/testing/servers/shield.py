@@ -23,7 +23,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
-from duolog_runtime.files import RealFile, RealFiles
+from duolog_runtime.disk.files import RealFile, RealFiles
 from duolog_runtime.system import (
     file_calls,
     full_path,

@@ -13,8 +13,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from duolog_runtime.disk import InlineDisk
-from duolog_runtime.files import Buffer
+from duolog_runtime.disk.executor import InlineDisk
+from duolog_runtime.disk.files import Buffer
 
 from .shield import ShieldedFile, ShieldedFiles
 

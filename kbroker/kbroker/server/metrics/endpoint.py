@@ -12,7 +12,7 @@ from http import HTTPStatus
 from time import perf_counter, perf_counter_ns
 from typing import Final
 
-from duolog_runtime.http_server import (
+from duolog_runtime.daemon.http_server import (
     HttpRequest,
     HttpResponse,
     HttpServer,
@@ -20,10 +20,16 @@ from duolog_runtime.http_server import (
     Route,
     text_response,
 )
+from duolog_runtime.daemon.metrics_http import (
+    EXPOSITION_KIND,
+    Histogram,
+    Row,
+    health_route,
+    text_of,
+)
 from duolog_runtime.logs import Logger
-from duolog_runtime.metrics_http import EXPOSITION_KIND, Histogram, Row, health_route, text_of
 
-from ..counters import Durations
+from ...counters import Durations
 
 SLICE_SECONDS: Final = 0.003
 DELAY_CHECK_SECONDS: Final = 0.1

@@ -14,8 +14,8 @@ from ...storage.log_gaps import header_at
 if TYPE_CHECKING:
     from duolog_protocol.batches.batch_headers import BatchHeader
 
+    from ...replication.replica import Replica
     from ...storage.log import Log
-    from ..replication.replica import Replica
 
 MAX_SKIPPED_BATCHES: Final = 100
 """Bounds the time of a search. Earlier batches count as records."""

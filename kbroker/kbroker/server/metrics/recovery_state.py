@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.logs import Logger
 
-from ...controller.lifecycle import BrokerStage
+from ...controller.pure.lifecycle import BrokerStage
 
 if TYPE_CHECKING:
     from .view import BrokerView

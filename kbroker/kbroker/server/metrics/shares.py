@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from duolog_runtime.metrics_http import Row, labels
+from duolog_runtime.daemon.metrics_http import Row, labels
 
-from ...groups.shares.group import ShareGroup
+from ...groups.pure.shares.group import ShareGroup
 
 if TYPE_CHECKING:
     from duolog_protocol.broker.share_messages import ShareProgress

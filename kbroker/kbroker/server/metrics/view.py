@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from ...config import BrokerConfig
-from ..apis.share_apis import ShareApis
-from ..apis.transaction_apis import TransactionApis
+from ...apis.share_apis import ShareApis
+from ...apis.transaction_apis import TransactionApis
+from ...controller.cluster_control import ClusterControl
+from ...controller.every_broker.disk_watch import DiskWatch
+from ...groups.group_coordinator import GroupCoordinator
+from ...groups.returned_logs import ReturnedLogs
+from ...network.connections import Connections
+from ...replication.replica_manager import ReplicaManager
+from ...replication.replication_progress import ReplicationProgress
+from ...settings.broker_config import BrokerConfig
+from ...storage.manager.log_cleaner import LogCleaner
+from ...storage.manager.log_manager import LogManager
 from ..cleanup import Cleanup
-from ..control.cluster_control import ClusterControl
-from ..coordinators.group_coordinator import GroupCoordinator
-from ..coordinators.returned_logs import ReturnedLogs
-from ..logs.disk_watch import DiskWatch
-from ..logs.log_cleaner import LogCleaner
-from ..logs.log_manager import LogManager
-from ..network.connections import Connections
-from ..replication.replica_manager import ReplicaManager
-from ..replication.replication_progress import ReplicationProgress
 from .record_ends import RecordEnds
 
 

@@ -33,8 +33,9 @@ from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, 
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import NO_SEQUENCE
 from duolog_protocol.broker.offset_gaps import is_gap
-from kbroker.storage.compaction.offset_map import RECORD_COST_BYTES, OffsetMap
-from kbroker.storage.compaction.transactions import COMMIT, TransactionTracker
+
+from .offset_map import RECORD_COST_BYTES, OffsetMap
+from .transactions import COMMIT, TransactionTracker
 
 FOREVER_MS: Final = 100 * 365 * 86_400_000
 """A longer `delete.retention.ms` sets no delete horizon. Timestamps are stored as differences to

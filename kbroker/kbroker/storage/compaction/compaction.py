@@ -25,21 +25,18 @@ from duolog_protocol.batches.batch_walks import WalkSteps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
-from kbroker.storage.compaction.batch_filter import BatchFilter
-from kbroker.storage.compaction.compaction_plan import CompactionPlan, KeptMarkers, group_segments
-from kbroker.storage.compaction.offset_map import OffsetMap
-from kbroker.storage.compaction.segment_swap import SegmentSwap
-from kbroker.storage.compaction.transactions import (
-    AbortedTransaction,
-    TransactionScan,
-    TransactionTracker,
-)
-from kbroker.storage.file_names import CLEANED_SUFFIX
-from kbroker.storage.log_types import NO_ROOM
-from kbroker.storage.retention import SegmentInfo
-from kbroker.storage.scan import read_batches
-from kbroker.storage.segment import Segment, SegmentLimits
+from duolog_runtime.disk.files import Files
+
+from ..file_names import CLEANED_SUFFIX
+from ..log_types import NO_ROOM
+from ..retention import SegmentInfo
+from ..scan import read_batches
+from ..segment import Segment, SegmentLimits
+from .batch_filter import BatchFilter
+from .compaction_plan import CompactionPlan, KeptMarkers, group_segments
+from .offset_map import OffsetMap
+from .segment_swap import SegmentSwap
+from .transactions import AbortedTransaction, TransactionScan, TransactionTracker
 
 SLICE_BYTES: Final = 768 * 1024
 """Work of one slice: uncompressed bytes, plus a fixed cost for each batch and each record."""

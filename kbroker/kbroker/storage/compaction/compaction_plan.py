@@ -17,8 +17,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from duolog_protocol.tuples import NamedTuple
-from kbroker.storage.index import MAX_RELATIVE_OFFSET, TIME_ENTRY_BYTES
-from kbroker.storage.retention import SegmentInfo
+
+from ..index import MAX_RELATIVE_OFFSET, TIME_ENTRY_BYTES
+from ..retention import SegmentInfo
 
 MIN_BATCH_BYTES: Final = 61
 EARLY_MIN_BYTES: Final = 32 * 1024

@@ -10,25 +10,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from duolog_runtime.files import Files
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage.compaction.compaction import Compaction, Slice, Source
-from kbroker.storage.compaction.compaction_plan import (
-    CompactionConfig,
-    CompactionPlan,
-    KeptMarkers,
-    plan_compaction,
-)
-from kbroker.storage.compaction.offset_map import BYTES_PER_KEY
-from kbroker.storage.compaction.purge_state import PurgeState
-from kbroker.storage.compaction.segment_swap import SegmentSwap
-from kbroker.storage.directory.text_files import PartitionCheckpoints
-from kbroker.storage.log_types import DeletedSegment, LogConfig, ProducerTracker, unless_no_room
-from kbroker.storage.maintenance import Claim, LogJob, Maintenance
-from kbroker.storage.memory_tail import MemoryTail
-from kbroker.storage.segment_list import SegmentList
-from kbroker.storage.state.aborted_index import AbortedIndex
-from kbroker.storage.state.epoch_cache import EpochCache
+from duolog_runtime.disk.files import Files
+from duolog_runtime.disk.steps import Steps, blocking
+
+from ..directory.text_files import PartitionCheckpoints
+from ..log_types import DeletedSegment, LogConfig, ProducerTracker, unless_no_room
+from ..maintenance import Claim, LogJob, Maintenance
+from ..memory_tail import MemoryTail
+from ..segment_list import SegmentList
+from ..state.aborted_index import AbortedIndex
+from ..state.epoch_cache import EpochCache
+from .compaction import Compaction, Slice, Source
+from .compaction_plan import CompactionConfig, CompactionPlan, KeptMarkers, plan_compaction
+from .offset_map import BYTES_PER_KEY
+from .purge_state import PurgeState
+from .segment_swap import SegmentSwap
 
 
 class LogCompactor:

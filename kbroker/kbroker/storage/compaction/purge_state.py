@@ -1,9 +1,9 @@
 """Stores the purge offset of a log, below which compaction may remove tombstones and markers.
 
-The module `partitions.purge_rules` decides the offset. The offset is valid only until the next
-unclean election, so this module also stores the leader epoch of the last such election that the log
-has caught up with. Both files are in the directory of the log, so that they stay with the segments
-when an operator copies or restores them.
+The module `replication.pure.purge_rules` decides the offset. The offset is valid only until the
+next unclean election, so this module also stores the leader epoch of the last such election that
+the log has caught up with. Both files are in the directory of the log, so that they stay with the
+segments when an operator copies or restores them.
 """
 
 from __future__ import annotations
@@ -11,13 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from duolog_runtime.files import Files
-from kbroker.storage.directory.text_files import (
-    StateFile,
-    encode_numbers,
-    read_numbers,
-)
-from kbroker.storage.file_names import PURGE_FILE, UNCLEAN_EPOCH_FILE
+from duolog_runtime.disk.files import Files
+
+from ..directory.text_files import StateFile, encode_numbers, read_numbers
+from ..file_names import PURGE_FILE, UNCLEAN_EPOCH_FILE
 
 NO_LIMIT: Final = 1 << 62
 

@@ -21,9 +21,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from duolog_protocol.errors import CorruptRecordError
-from duolog_runtime.files import Files
-from kbroker.storage import removal
-from kbroker.storage.file_names import (
+from duolog_runtime.disk.files import Files
+
+from .. import removal
+from ..file_names import (
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SWAP_SUFFIX,
@@ -31,12 +32,12 @@ from kbroker.storage.file_names import (
     file_name,
     own_files,
 )
-from kbroker.storage.log_types import DeletedSegment
-from kbroker.storage.removal import Reason
-from kbroker.storage.scan import scan_batches
-from kbroker.storage.segment import Segment
-from kbroker.storage.segment_list import delete_segment
-from kbroker.storage.state import producer_snapshot
+from ..log_types import DeletedSegment
+from ..removal import Reason
+from ..scan import scan_batches
+from ..segment import Segment
+from ..segment_list import delete_segment
+from ..state import producer_snapshot
 
 SWAP_LOG_SUFFIX = LOG_SUFFIX + SWAP_SUFFIX
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from ..file_names import PARTITION_METADATA_FILE
 from .text_files import META_PROPERTIES_FILE, CheckpointFormatError, MetaProperties, read_text

@@ -22,16 +22,11 @@ from struct import Struct
 from typing import Final
 
 from duolog_protocol.checksums import crc32c
-from duolog_runtime.files import Buffer, File, Files
-from kbroker.storage.file_names import (
-    LOG_SUFFIX,
-    TOKEN_FILE_NAME,
-    file_name,
-    segment_bases,
-    token_file_name,
-)
-from kbroker.storage.scan import read_batches
-from kbroker.storage.segment import Segment
+from duolog_runtime.disk.files import Buffer, File, Files
+
+from ..file_names import LOG_SUFFIX, TOKEN_FILE_NAME, file_name, segment_bases, token_file_name
+from ..scan import read_batches
+from ..segment import Segment
 
 FILE_NAMES: Final = ("journal.0", "journal.1")
 ENTRY: Final = Struct(">QII")

@@ -16,7 +16,7 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .text_files import CheckpointFormatError, write_atomically
 

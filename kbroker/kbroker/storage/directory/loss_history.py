@@ -20,7 +20,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from duolog_protocol.checksums import crc32c
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from .last_run import REBUILT, DirectoryGeneration, LastRun
 from .text_files import CheckpointFormatError, checked_rows, checksum_row, read_table, write_table

@@ -10,8 +10,8 @@ import random
 from contextlib import closing, suppress
 from typing import Final
 
-from duolog_runtime.file_pool import NO_SPACE
-from duolog_runtime.files import Files
+from duolog_runtime.disk.file_pool import NO_SPACE
+from duolog_runtime.disk.files import Files
 from duolog_runtime.system import disk_space
 
 RESERVE_FILE: Final = "reserve"

@@ -23,8 +23,9 @@ from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import DataDirectoryError, StorageError
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.files import Files
-from kbroker.storage.file_names import PARTITION_METADATA_FILE, TEMPORARY_SUFFIX
+from duolog_runtime.disk.files import Files
+
+from ..file_names import PARTITION_METADATA_FILE, TEMPORARY_SUFFIX
 
 RECOVERY_POINT_FILE = "recovery-point-offset-checkpoint"
 LOG_START_OFFSET_FILE = "log-start-offset-checkpoint"

@@ -20,8 +20,8 @@ from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
-from duolog_runtime.steps import Steps, blocking
+from duolog_runtime.disk.files import Files
+from duolog_runtime.disk.steps import Steps, blocking
 
 from ..compaction.offset_map import RECORD_COST_BYTES
 from ..compaction.transactions import TransactionScan, TransactionTracker

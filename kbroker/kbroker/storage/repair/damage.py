@@ -14,7 +14,7 @@ from duolog_protocol.batches.batch_headers import CRC_START, HEADER_BYTES, LOG_O
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Buffer
+from duolog_runtime.disk.files import Buffer
 
 MAX_PLACES: Final = 1_000
 """Maximum number of damaged places that a log remembers."""

@@ -3,7 +3,7 @@
 A fallback is a set-aside copy with all files of the log. One more file has the offsets that the
 checkpoints of the log directory had for it. Setting the log aside and putting it back each rename
 the directory, so a crash never leaves a part of the log. The module
-`server.replication.repair.replacements` decides when either happens.
+`replication.repair.replacements` decides when either happens.
 """
 
 from __future__ import annotations

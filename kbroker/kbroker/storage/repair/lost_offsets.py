@@ -5,7 +5,7 @@ such a log leads, it first appends a batch without records that covers the lost 
 and consumers know such batches from compaction.
 
 If a sole replica can't know its former end, it skips to its *ceiling*, which zkserver stores before
-the log can reach it (see `server.replication.offset_ceilings`).
+the log can reach it (see `server.offset_ceilings`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from duolog_protocol.batches.records import encode_batch_header
 from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.files import Files
+from duolog_runtime.disk.files import Files
 
 from ..directory.text_files import OffsetCheckpoint
 from ..file_names import LOG_SUFFIX, file_name, segment_bases

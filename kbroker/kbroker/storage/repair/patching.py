@@ -20,7 +20,7 @@ from duolog_protocol.batches.batch_headers import (
     check_batch,
 )
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File
+from duolog_runtime.disk.files import File
 
 from ..scan import read_batches
 

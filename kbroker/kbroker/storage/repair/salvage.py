@@ -15,7 +15,7 @@ from typing import Final
 
 from duolog_protocol.batches.batch_headers import HEADER_BYTES, BatchHeader
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
 from ..file_names import LOG_SUFFIX, file_name, segment_bases
 from ..index import MAX_RELATIVE_OFFSET

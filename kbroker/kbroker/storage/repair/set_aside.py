@@ -19,7 +19,7 @@ from itertools import pairwise
 from typing import Final
 
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import File, Files
+from duolog_runtime.disk.files import File, Files
 
 from .. import removal
 from ..directory.identity import read_label

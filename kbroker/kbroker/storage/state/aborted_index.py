@@ -18,9 +18,10 @@ from typing import Final
 
 from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.checksums import crc32c
-from duolog_runtime.files import Files
-from kbroker.storage.directory.text_files import StateFile
-from kbroker.storage.file_names import ABORTED_TRANSACTIONS_FILE, KAFKA_TRANSACTION_INDEX_SUFFIX
+from duolog_runtime.disk.files import Files
+
+from ..directory.text_files import StateFile
+from ..file_names import ABORTED_TRANSACTIONS_FILE, KAFKA_TRANSACTION_INDEX_SUFFIX
 
 _VERSION: Final = 1
 _PREFIX: Final = Struct(">hI")

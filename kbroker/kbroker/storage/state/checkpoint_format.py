@@ -18,11 +18,12 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.tuples import NamedTuple
-from duolog_runtime.files import Files
-from kbroker.storage.directory.text_files import write_atomically
-from kbroker.storage.file_names import CHECKPOINT_NAME, checkpoint_name
-from kbroker.storage.scan import scan_headers
-from kbroker.storage.segment import Segment
+from duolog_runtime.disk.files import Files
+
+from ..directory.text_files import write_atomically
+from ..file_names import CHECKPOINT_NAME, checkpoint_name
+from ..scan import scan_headers
+from ..segment import Segment
 
 _VERSION: Final = 1
 _PREFIX: Final = Struct(">hI")

@@ -17,12 +17,13 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Final
 
-from duolog_runtime.files import Files
-from kbroker.storage.log import Log
-from kbroker.storage.log_types import Checkpointed
-from kbroker.storage.scan import scan_headers
-from kbroker.storage.state import checkpoint_format
-from kbroker.storage.state.checkpoint_format import NO_BATCH, LastBatch, LogCheckpoint
+from duolog_runtime.disk.files import Files
+
+from ..log import Log
+from ..log_types import Checkpointed
+from ..scan import scan_headers
+from . import checkpoint_format
+from .checkpoint_format import NO_BATCH, LastBatch, LogCheckpoint
 
 MIN_INDEX_INTERVALS: Final = 4
 """Minimum size of the new batches, in units of `index.interval.bytes`. Reading fewer batches costs

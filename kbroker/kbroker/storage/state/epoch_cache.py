@@ -15,13 +15,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 
-from duolog_runtime.files import Files
-from kbroker.storage.directory.text_files import (
-    CheckpointFormatError,
-    StateFile,
-    encode_table,
-    read_table,
-)
+from duolog_runtime.disk.files import Files
+
+from ..directory.text_files import CheckpointFormatError, StateFile, encode_table, read_table
 
 UNDEFINED_EPOCH = -1
 UNDEFINED_OFFSET = -1

@@ -15,15 +15,16 @@ from duolog_protocol.batches.batch_headers import (
 )
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.errors import CorruptRecordError
-from duolog_runtime.files import Buffer, Files
-from duolog_runtime.steps import Steps, blocking
-from kbroker.storage.log_types import Checkpointed, ProducerTracker
-from kbroker.storage.scan import WALK_CHUNK_BYTES, ReadProgress, scan_headers
-from kbroker.storage.segment import Segment
-from kbroker.storage.state import checkpoint_format, producer_snapshot
-from kbroker.storage.state.aborted_index import AbortedIndex
-from kbroker.storage.state.checkpoint_format import LogCheckpoint
-from kbroker.storage.state.producer_snapshot import ProducerEntry
+from duolog_runtime.disk.files import Buffer, Files
+from duolog_runtime.disk.steps import Steps, blocking
+
+from ..log_types import Checkpointed, ProducerTracker
+from ..scan import WALK_CHUNK_BYTES, ReadProgress, scan_headers
+from ..segment import Segment
+from . import checkpoint_format, producer_snapshot
+from .aborted_index import AbortedIndex
+from .checkpoint_format import LogCheckpoint
+from .producer_snapshot import ProducerEntry
 
 _STEP_BATCHES: Final = 1_000
 _Batch = tuple[int, BatchHeader, bytes | None]

@@ -18,8 +18,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from duolog_protocol.checksums import crc32c
-from duolog_runtime.files import Files
-from kbroker.storage.file_names import SNAPSHOT_SUFFIX, file_name
+from duolog_runtime.disk.files import Files
+
+from ..file_names import SNAPSHOT_SUFFIX, file_name
 
 ProducerEntry = tuple[int, int, int, int, int, int, int, int]
 """producer_id, producer_epoch, last_sequence, last_offset, offset_delta, timestamp_ms,

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from duolog import BlockingAdmin, BlockingProducer
-from duolog.core.finished_offsets import decoded
+from duolog.consumer.pure.finished_offsets import decoded
 from duolog_cluster.testing import BlockingCluster
 from tests.harness.waits import poll
 

@@ -29,7 +29,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.connection import Offer
 from duolog_protocol.errors import broker_error
 from duolog_protocol.kafka.client_connection import KafkaConnection
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 from tests.sim.cluster.transaction_wire import Fate
 
 from ..forms_support import both_forms

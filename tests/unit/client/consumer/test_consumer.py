@@ -25,7 +25,7 @@ from duolog_protocol.errors import (
     UnknownTopicOrPartitionError,
 )
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 from tests.harness.waits import until
 from tests.unit.client.fake_broker import Call, FakeCluster
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from duolog.core.finished_offsets import MAX_BITS, MAX_CHARS, FinishedOffsets, decoded
+from duolog.consumer.pure.finished_offsets import MAX_BITS, MAX_CHARS, FinishedOffsets, decoded
 
 
 def bitmap(offsets, topic_id="id"):

@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from duolog.core.fetch_positions import PartitionPosition
-from duolog.core.job_queue import JobQueue, QueueSettings
-from duolog.core.retry_gate import RetryGate
+from duolog.consumer.pure.fetch_positions import PartitionPosition
+from duolog.consumer.pure.job_queue import JobQueue, QueueSettings
+from duolog.consumer.pure.retry_gate import RetryGate
 
 NO_JITTER = SimpleNamespace(uniform=lambda low, high: 1)
 

@@ -11,7 +11,7 @@ from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from aiokafka.coordinator.protocol import ConsumerProtocol
 
-from duolog.core.assignors import ASSIGNORS, Assignments, Owned, Subscriber
+from duolog.consumer.pure.assignors import ASSIGNORS, Assignments, Owned, Subscriber
 from duolog_protocol.broker.classic_subscriptions import NO_GENERATION, Subscription
 from duolog_protocol.types import TopicPartition
 

@@ -1,6 +1,6 @@
 """The size of batches after late commits."""
 
-from duolog.core.batch_limit import RECOVERY_BATCH_COUNT, BatchLimit
+from duolog.consumer.pure.batch_limit import RECOVERY_BATCH_COUNT, BatchLimit
 
 
 def test_the_limit_begins_at_the_second_late_batch_and_ends_by_itself() -> None:

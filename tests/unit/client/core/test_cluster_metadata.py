@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from duolog.core.cluster_metadata import ClusterMetadata
+from duolog.brokers.pure.cluster_metadata import ClusterMetadata
 from duolog_protocol.broker import broker_messages as m
 
 BROKERS = [m.BrokerMetadata(n, "127.0.0.1", 9090 + n, None) for n in (1, 2, 3)]

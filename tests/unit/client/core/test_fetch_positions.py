@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from duolog.core.fetch_positions import Decoder, PartitionPosition
+from duolog.consumer.pure.fetch_positions import Decoder, PartitionPosition
 from duolog.delivery_errors import NoOffsetForPartitionError, RecordDecodeError
 from duolog.values import ConsumerRecord
 from duolog_protocol.batches.records import BatchBuilder

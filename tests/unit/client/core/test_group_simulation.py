@@ -17,12 +17,12 @@ from typing import Any
 
 import pytest
 
-from duolog.core import group_membership as core
-from duolog.core.backoff import Backoff
-from duolog.core.group_membership import GroupMembership, Phase
-from duolog.core.group_settings import GroupSettings
+from duolog.backoff import Backoff
+from duolog.brokers.pure.group_settings import GroupSettings
+from duolog.consumer.pure import group_membership as core
+from duolog.consumer.pure.group_membership import GroupMembership, Phase
 from duolog_protocol.broker import group_messages as gm
-from kbroker.groups.classic.members import ClientIdentity
+from kbroker.groups.pure.classic.members import ClientIdentity
 from tests.unit.kbroker.groups_support import Groups
 
 SEEDS = 12

@@ -2,9 +2,9 @@
 
 import pytest
 
-from duolog.core.backlog import RECORD_BYTES
-from duolog.core.fetch_positions import PartitionPosition
-from duolog.core.retry_gate import NEVER_MS
+from duolog.consumer.pure.backlog import RECORD_BYTES
+from duolog.consumer.pure.fetch_positions import PartitionPosition
+from duolog.consumer.pure.retry_gate import NEVER_MS
 
 from .queue_support import Partition, job_queue, record
 

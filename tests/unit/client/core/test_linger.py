@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from duolog.core.accumulator import Accumulator, AccumulatorSettings
+from duolog.producer.pure.accumulator import Accumulator, AccumulatorSettings
 
 MB = 1 << 20
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from duolog.core.partition_queue import PRODUCER_EPOCH_LAST, PartitionQueue
-from duolog.core.producer_batch import ProducerBatch
 from duolog.delivery_errors import DeliveryUnknownError, RecordExpiredError
+from duolog.producer.pure.partition_queue import PRODUCER_EPOCH_LAST, PartitionQueue
+from duolog.producer.pure.producer_batch import ProducerBatch
 from duolog_protocol.errors import (
     BrokerError,
     ConnectionLostError,

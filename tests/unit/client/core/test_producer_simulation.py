@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 import pytest
 
-from duolog.core.accumulator import Accumulator, AccumulatorSettings
-from duolog.core.partition_queue import Failed
-from duolog.core.producer_batch import ProducerBatch
+from duolog.producer.pure.accumulator import Accumulator, AccumulatorSettings
+from duolog.producer.pure.partition_queue import Failed
+from duolog.producer.pure.producer_batch import ProducerBatch
 from duolog_protocol.errors import (
     BrokerRequestTimedOutError,
     ConnectionLostError,

@@ -4,8 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from duolog.core.finished_offsets import PREFIX
-from duolog.core.progress import Progress
+from duolog.consumer.pure.finished_offsets import PREFIX
+from duolog.consumer.pure.progress import Progress
 
 
 def test_a_commit_ends_at_the_first_unfinished_record_in_any_order() -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from duolog.core.retry_gate import NEVER_MS, QUIET_MS
+from duolog.consumer.pure.retry_gate import NEVER_MS, QUIET_MS
 
 from .queue_support import Partition
 

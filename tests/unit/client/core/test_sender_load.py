@@ -2,9 +2,9 @@
 
 import pytest
 
-from duolog.core.linger import Linger, SenderLoad
-from duolog.core.partition_queue import PartitionQueue
-from duolog.core.producer_batch import ProducerBatch
+from duolog.producer.pure.linger import Linger, SenderLoad
+from duolog.producer.pure.partition_queue import PartitionQueue
+from duolog.producer.pure.producer_batch import ProducerBatch
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ import random
 
 import pytest
 
-from duolog.core import zk_resume
-from duolog.core.zk_resume import Position
+from duolog.zk.pure import resume as zk_resume
+from duolog.zk.pure.resume import Position
 
 Event = tuple[int, tuple[int, str]]
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from duolog.core.zk_session import Hosts, Session, SessionState, parse_hosts
+from duolog.zk.pure.session import Hosts, Session, SessionState, parse_hosts
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.zk.zk_messages import ConnectResponse
 

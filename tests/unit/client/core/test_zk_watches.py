@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from duolog.core.zk_watches import (
+from duolog.zk.pure.watches import (
     MAX_SET_WATCHES_BYTES,
     PersistentWatch,
     WatchedEvent,

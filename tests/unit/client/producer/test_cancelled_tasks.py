@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from duolog import Producer
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 
 from ..sim_support import T0, simulated
 

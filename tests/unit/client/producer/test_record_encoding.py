@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from duolog.core.producer_batch import ProducerBatch
+from duolog.producer.pure.producer_batch import ProducerBatch
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.record_encoding import BatchEncoder

@@ -7,14 +7,7 @@ import asyncio
 import pytest
 
 from duolog import Lock, SetPartitioner, ShallowParty, ZkClient
-from duolog.core.zk_contenders import (
-    EXCLUSIVE,
-    SHARED,
-    divide,
-    in_order,
-    predecessor,
-    sequence_of,
-)
+from duolog.zk.pure.contenders import EXCLUSIVE, SHARED, divide, in_order, predecessor, sequence_of
 
 from ..recipes_support import eventually, no_children
 from ..zk_support import Zk

@@ -31,8 +31,8 @@ class MovingConnect(FaultyConnect):
 
 @pytest.fixture
 async def servers(monkeypatch):
-    monkeypatch.setattr("duolog.core.zk_session.REFUSED_MS", 0)
-    monkeypatch.setattr("duolog.core.zk_session.RECONNECT_LAST_MS", 20)
+    monkeypatch.setattr("duolog.zk.pure.session.REFUSED_MS", 0)
+    monkeypatch.setattr("duolog.zk.pure.session.RECONNECT_LAST_MS", 20)
     async with Zk() as empty, Zk(tick_ms=100) as first:
         writer = await first.client()
         await writer.ensure_path("/deep" * 30)

@@ -18,7 +18,7 @@ from duolog_protocol.errors import (
     SessionExpiredError,
 )
 from duolog_protocol.types import EventType, KeeperState
-from duolog_runtime.connection import ClientLink
+from duolog_runtime.net.connection import ClientLink
 from tests.harness.waits import until
 
 from ..given_zookeeper import NEAR, needs

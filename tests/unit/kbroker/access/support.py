@@ -9,9 +9,9 @@ from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import security_messages as m
 from duolog_protocol.broker.acl_types import AclOperation, AclPermissionType, AclResourceType
 from duolog_protocol.errors import broker_error
-from duolog_runtime.broker_login import log_in
-from duolog_runtime.connection import connect
-from duolog_runtime.sasl_client import password_mechanism
+from duolog_runtime.net.connection import connect
+from duolog_runtime.security.broker_login import log_in
+from duolog_runtime.security.sasl_client import password_mechanism
 from tests.unit.protocol.kafka.oracle import Codec, covers
 
 VALUES = {

@@ -9,15 +9,15 @@ import pytest
 from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.security_messages import AclEntry
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import load_config
-from kbroker.access.acls import Acls
-from kbroker.access.check import merged
-from kbroker.access.principal_mapping import PrincipalMapping
-from kbroker.access.quotas import PRODUCE_RATE, Quotas
-from kbroker.access.rules import Rights, Rules
-from kbroker.access.sasl import LoginError, Mechanisms, derive
-from kbroker.access.users import Users
-from kbroker.config import BrokerConfig, listener_security
+from duolog_runtime.daemon.config import load_config
+from kbroker.security.pure.acls import Acls
+from kbroker.security.pure.check import merged
+from kbroker.security.pure.principal_mapping import PrincipalMapping
+from kbroker.security.pure.quotas import PRODUCE_RATE, Quotas
+from kbroker.security.pure.rules import Rights, Rules
+from kbroker.security.pure.sasl import LoginError, Mechanisms, derive
+from kbroker.security.pure.users import Users
+from kbroker.settings.broker_config import BrokerConfig, listener_security
 
 NAMES = ["a", "ab", "abc", "b", "*"]
 HOSTS = {"*": True, "::1": True, "0:0:0:0:0:0:0:1": True, "::/64": True, "10.0.0.1": False}

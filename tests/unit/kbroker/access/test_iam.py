@@ -6,8 +6,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kbroker.access.iam import IamAccount, IamVerifier
-from kbroker.access.sasl import LoginError
+from kbroker.security.pure.iam import IamAccount, IamVerifier
+from kbroker.security.pure.sasl import LoginError
 
 HOST = "kafka.eu-west-1.amazonaws.com"
 SIGNED_MS = 1_767_225_600_000

@@ -19,7 +19,7 @@ from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import security_messages as m
 from duolog_protocol.errors import AuthenticationFailedError, ConnectionLostError
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.sasl_client import salted_password
+from duolog_runtime.security.sasl_client import salted_password
 from kbroker.server.metrics.values import collect
 from tests.harness.tls_files import client_context, copy_tls_files
 from tests.harness.waits import until

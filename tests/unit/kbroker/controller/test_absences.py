@@ -2,8 +2,8 @@
 
 import pytest
 
-from kbroker.controller.absences import Absences
-from kbroker.controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
+from kbroker.controller.pure.absences import Absences
+from kbroker.metadata.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
 
 TOPIC = TopicImage("t", "id", {0: PartitionImage((1, 2), -1, 0, (2,), 0, 1, 99)}, {})
 IMAGE = MetadataImage("c", 1, {1: BrokerInfo(1, "h", 1, None, 10)}, {"t": TOPIC})

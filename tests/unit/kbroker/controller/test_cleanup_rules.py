@@ -2,8 +2,13 @@
 
 import pytest
 
-from kbroker.controller.cleanup_rules import KEEP_ALL, allowance, clock_leads, is_compacted_early
-from kbroker.partitions.topic_config import TopicConfig
+from kbroker.controller.pure.cleanup_rules import (
+    KEEP_ALL,
+    allowance,
+    clock_leads,
+    is_compacted_early,
+)
+from kbroker.metadata.topic_config import TopicConfig
 
 OWN = {
     "cleanup.policy": "compact,delete",

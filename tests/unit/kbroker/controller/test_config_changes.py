@@ -6,7 +6,7 @@ import pytest
 
 from duolog_protocol.broker.admin_messages import ConfigChange, ConfigOperation, ConfigType
 from duolog_protocol.errors import InvalidConfigError, InvalidRequestError
-from kbroker.controller.config_changes import changed_settings
+from kbroker.controller.pure.config_changes import changed_settings
 
 SET, DELETE, APPEND, SUBTRACT = ConfigOperation
 CURRENT = {"policy": "delete", "size": "5"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kbroker.controller.deletion_orders import (
+from kbroker.controller.pure.deletion_orders import (
     UnassignedLog,
     carried_out,
     deletion_refusal,
@@ -10,7 +10,7 @@ from kbroker.controller.deletion_orders import (
     name_prefix,
     order_of,
 )
-from kbroker.controller.metadata_image import EMPTY_IMAGE, DeletionOrder, PartitionImage, TopicImage
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, DeletionOrder, PartitionImage, TopicImage
 
 ID, OTHER_ID = "A" * 22, "B-_" + "B" * 19
 LOG = UnassignedLog(ID, 1, "here", has_records=True, start_offset=10, last_epoch=4)

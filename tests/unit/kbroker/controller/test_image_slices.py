@@ -1,8 +1,8 @@
 """The controller decides about few partitions at a time."""
 
-from kbroker.controller.image_slices import part_of, slices
-from kbroker.controller.metadata_image import EMPTY_IMAGE, BrokerInfo
-from kbroker.controller.planning import TopicPlan, apply_topic
+from kbroker.controller.pure.image_slices import part_of, slices
+from kbroker.controller.pure.planning import TopicPlan, apply_topic
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, BrokerInfo
 
 
 def test_slices_have_the_partitions_whose_state_settings_or_brokers_have_changed():

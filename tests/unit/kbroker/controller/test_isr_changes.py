@@ -7,8 +7,8 @@ import pytest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.types import TopicPartition
-from kbroker.controller.isr_changes import isr_change
-from kbroker.controller.metadata_image import BrokerInfo, PartitionImage
+from kbroker.controller.pure.isr_changes import isr_change
+from kbroker.metadata.metadata_image import BrokerInfo, PartitionImage
 
 KEY = TopicPartition("t", 0)
 LEADER = 1, 5

@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from kbroker.controller.leader_election import (
+from kbroker.controller.pure.leader_election import (
     Election,
     awaits_answer,
     eligible_after,
@@ -16,7 +16,7 @@ from kbroker.controller.leader_election import (
     next_election,
     unclean_election,
 )
-from kbroker.controller.metadata_image import (
+from kbroker.metadata.metadata_image import (
     NO_LEADER,
     NO_LOG,
     BrokerInfo,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kbroker.controller import lifecycle
-from kbroker.controller.lifecycle import (
+from kbroker.controller.pure import lifecycle
+from kbroker.controller.pure.lifecycle import (
     UNREGISTERED,
     BrokerLifecycle,
     BrokerStage,

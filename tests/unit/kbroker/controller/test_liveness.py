@@ -2,8 +2,8 @@
 
 import pytest
 
-from kbroker.controller.fitness import with_fitness
-from kbroker.controller.liveness import (
+from kbroker.controller.pure.fitness import with_fitness
+from kbroker.controller.pure.liveness import (
     QUIET_TICKS,
     REPLY_TICKS,
     Death,
@@ -14,7 +14,7 @@ from kbroker.controller.liveness import (
     Tick,
     ZkserverLost,
 )
-from kbroker.controller.metadata_image import (
+from kbroker.metadata.metadata_image import (
     BrokerInfo,
     LinkReport,
     MetadataImage,

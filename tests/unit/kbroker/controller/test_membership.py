@@ -7,18 +7,18 @@ import pytest
 
 from duolog_protocol.broker.broker_messages import NewTopicRequest, ReplicaAssignment
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.controller import membership, znodes
-from kbroker.controller.listeners import NamedListener
-from kbroker.controller.membership import (
+from kbroker.controller.pure.planning import elections, plan_topic
+from kbroker.metadata import membership, znodes
+from kbroker.metadata.listeners import NamedListener
+from kbroker.metadata.membership import (
     NO_MEMBERS,
     ClusterMember,
     MemberList,
     place_on_members,
     updated_members,
 )
-from kbroker.controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
-from kbroker.controller.planning import elections, plan_topic
-from kbroker.partitions.topic_config import TopicConfig
+from kbroker.metadata.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
+from kbroker.metadata.topic_config import TopicConfig
 
 
 def image_of(running, stopped=(), racks=None):

@@ -6,20 +6,20 @@ import pytest
 
 from duolog_protocol.broker.admin_messages import NewPartitionReplicas, NewPartitions
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.controller.metadata_image import (
+from kbroker.controller.pure.partition_changes import (
+    ElectionType,
+    plan_partitions,
+    requested_election,
+    with_partitions,
+)
+from kbroker.controller.pure.planning import NO_STATE, AdminRefusal, StateChange
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     MetadataImage,
     PartitionImage,
     TopicImage,
 )
-from kbroker.controller.partition_changes import (
-    ElectionType,
-    plan_partitions,
-    requested_election,
-    with_partitions,
-)
-from kbroker.controller.planning import NO_STATE, AdminRefusal, StateChange
 
 TOPIC = TopicImage("t", "A" * 22, {0: PartitionImage((2,), 2, 3, (2,), 4, 1, 100)}, {})
 PREFERRED, UNCLEAN = ElectionType

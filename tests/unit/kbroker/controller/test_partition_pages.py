@@ -4,8 +4,8 @@ import pytest
 
 from duolog_protocol.broker.cluster_messages import PartitionCursor, TopicName, VisibleTopicsRequest
 from duolog_protocol.errors import InvalidRequestError
-from kbroker.controller.metadata_image import MetadataImage, PartitionImage, TopicImage
-from kbroker.controller.partition_pages import page_of
+from kbroker.controller.pure.partition_pages import page_of
+from kbroker.metadata.metadata_image import MetadataImage, PartitionImage, TopicImage
 
 STATE = PartitionImage((1,), 1, 0, (1,), 0, 0, 0)
 TOPICS = {

@@ -1,8 +1,8 @@
 """The controller's side of handovers. Broker 1 leads all partitions, and is stopping."""
 
-from kbroker.controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
-from kbroker.controller.planned_moves import PlannedMoves
-from kbroker.controller.planning import DEFAULT_RULES, elections
+from kbroker.controller.pure.planned_moves import PlannedMoves
+from kbroker.controller.pure.planning import DEFAULT_RULES, elections
+from kbroker.metadata.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
 
 
 def image_of(partitions_count, broker_ids=(1, 2, 3)):

@@ -9,16 +9,7 @@ import pytest
 
 from duolog_protocol.broker.broker_messages import NewTopicRequest, ReplicaAssignment, TopicConfig
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.controller import znodes
-from kbroker.controller.metadata_image import (
-    EMPTY_IMAGE,
-    NO_LEADER,
-    BrokerInfo,
-    MetadataImage,
-    PartitionImage,
-    TopicImage,
-)
-from kbroker.controller.planning import (
+from kbroker.controller.pure.planning import (
     NO_STATE,
     AdminRefusal,
     ElectionRules,
@@ -32,7 +23,16 @@ from kbroker.controller.planning import (
     elections,
     plan_topic,
 )
-from kbroker.partitions.topic_config import TopicConfig as TopicSettings
+from kbroker.metadata import znodes
+from kbroker.metadata.metadata_image import (
+    EMPTY_IMAGE,
+    NO_LEADER,
+    BrokerInfo,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+)
+from kbroker.metadata.topic_config import TopicConfig as TopicSettings
 
 BROKER = BrokerInfo(1, "127.0.0.1", 9092, None, 100)
 IMAGE = EMPTY_IMAGE._replace(brokers={1: BROKER}, controller_id=1)

@@ -4,15 +4,15 @@ import json
 
 import pytest
 
-from kbroker.controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
-from kbroker.controller.partition_changes import preferred_elections
-from kbroker.controller.planning import DEFAULT_RULES
-from kbroker.controller.reassignment import (
+from kbroker.controller.pure.partition_changes import preferred_elections
+from kbroker.controller.pure.planning import DEFAULT_RULES
+from kbroker.controller.pure.reassignment import (
     changed_topics,
     completions,
     missing_replicas,
     requested_reassignment,
 )
+from kbroker.metadata.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
 
 START = PartitionImage((1, 2), 1, 0, (1, 2), 0, 1, 50)
 

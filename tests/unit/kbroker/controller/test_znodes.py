@@ -11,8 +11,8 @@ import pytest
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
 from duolog_runtime.version import VERSION
-from kbroker.controller import znodes
-from kbroker.controller.metadata_image import BrokerInfo, PartitionImage
+from kbroker.metadata import znodes
+from kbroker.metadata.metadata_image import BrokerInfo, PartitionImage
 
 STAT = Stat(77, 99, 0, 0, 3, 0, 0, 0, 0, 0, 0)
 

@@ -2,7 +2,7 @@
 
 from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT
 from duolog_protocol.batches.records import BatchBuilder
-from kbroker.coordinator_common.record_batches import encode_batch, record_ends
+from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
 
 
 def test_a_batch_equals_that_of_the_general_builder() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from duolog_runtime.clocks import ManualClock
-from kbroker.coordinator_common.timers import Timer, Timers
+from kbroker.coordinator.pure.timers import Timer, Timers
 
 
 def test_a_timer_expires_at_the_deadline_it_had_last() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from duolog_runtime.clocks import ManualClock
-from kbroker.groups.classic.arrivals import MAX_CONNECTIONS, MAX_GROUPS, Arrivals
+from kbroker.groups.pure.classic.arrivals import MAX_CONNECTIONS, MAX_GROUPS, Arrivals
 
 
 def test_a_client_with_its_own_id_is_expected_longer_than_a_second_connection() -> None:

@@ -4,7 +4,13 @@ import random
 
 import pytest
 
-from kbroker.groups.consumers.assignors import Subscriber, assign_ranges, assign_uniformly
+from kbroker.groups.pure.consumers.assignors import (
+    ASSIGNORS,
+    Subscriber,
+    assign_ranges,
+    assign_uniformly,
+)
+from kbroker.settings.pure import group_settings
 
 
 def run(assign, members, counts):
@@ -67,3 +73,7 @@ def test_a_large_group_is_assigned_in_small_steps(assign):
     found, largest = run(assign, [member(str(at), counts) for at in range(1000)], counts)
     assert {len(each) for each in found} == {20}
     assert largest <= 1000
+
+
+def test_the_settings_name_exactly_the_assignors_that_exist() -> None:
+    assert set(group_settings.ASSIGNORS) == set(ASSIGNORS) == {"uniform", "range"}

@@ -11,15 +11,15 @@ from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbea
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, ConfigError
 from duolog_protocol.types import TopicPartition
-from kbroker.controller.features import SUPPORTED
-from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
-from kbroker.coordinator_common import patterns
-from kbroker.coordinator_common.patterns import Pattern
-from kbroker.coordinator_common.record_batches import encode_batch, record_ends
-from kbroker.groups.classic.members import ClientIdentity
-from kbroker.groups.consumers import records
-from kbroker.groups.consumers.member import MemberState, Progress
-from kbroker.groups.settings import GroupSettings
+from kbroker.coordinator.pure import patterns
+from kbroker.coordinator.pure.patterns import Pattern
+from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
+from kbroker.groups.pure.classic.members import ClientIdentity
+from kbroker.groups.pure.consumers import records
+from kbroker.groups.pure.consumers.member import MemberState, Progress
+from kbroker.metadata.features import SUPPORTED
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
+from kbroker.settings.pure.group_settings import GroupSettings
 from tests.unit.kbroker.groups_support import Groups, Reply
 
 ID = "AAECAwQFBgcICQoLDA0ODw"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kbroker.groups.hashing import java_string_hash, partition_of, utf16_length
+from kbroker.coordinator.pure.hashing import java_string_hash, partition_of, utf16_length
 
 
 @pytest.mark.parametrize(

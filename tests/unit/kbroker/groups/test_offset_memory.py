@@ -8,10 +8,10 @@ import pytest
 
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
-from kbroker.groups.commits import POSITION, Commit, Layout
-from kbroker.groups.committed_offsets import CommittedOffsets
-from kbroker.groups.offset_memory import CommitSource
-from kbroker.server.coordinators.deletion_watch import STEP_COST, DeletionWatch
+from kbroker.groups.deletion_watch import STEP_COST, DeletionWatch
+from kbroker.groups.pure.commits import POSITION, Commit, Layout
+from kbroker.groups.pure.committed_offsets import CommittedOffsets
+from kbroker.groups.pure.offset_memory import CommitSource
 from tests.harness.waits import until
 
 LAYOUT = Layout("g", (("t", 0), ("t", 1)), (b"1" * 16,) * 2)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.broker.group_messages import OffsetCommitPartition
-from kbroker.coordinator_common.record_batches import record_ends
-from kbroker.coordinator_common.record_fields import UnreadableRecordError
-from kbroker.groups.commits import prepare_commit
-from kbroker.groups.offsets_topic_records import (
+from kbroker.coordinator.pure.record_batches import record_ends
+from kbroker.coordinator.pure.record_fields import UnreadableRecordError
+from kbroker.groups.pure.commits import prepare_commit
+from kbroker.groups.pure.offsets_topic_records import (
     GroupKey,
     GroupValue,
     OffsetKey,

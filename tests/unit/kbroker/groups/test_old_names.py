@@ -2,9 +2,9 @@
 
 from unittest.mock import Mock
 
-from kbroker.coordinator_common.name_caches import clear_name_caches
-from kbroker.groups.classic.arrivals import CLIENT_WAIT_MS, Arrivals
-from kbroker.groups.hashing import partition_of
+from kbroker.coordinator.pure.hashing import partition_of
+from kbroker.coordinator.pure.name_caches import clear_name_caches
+from kbroker.groups.pure.classic.arrivals import CLIENT_WAIT_MS, Arrivals
 
 
 def test_a_cleared_cache_gives_the_same_result():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from kbroker.groups.pending_values import PendingValues
+from kbroker.coordinator.pure.pending_values import PendingValues
 
 
 def test_the_order_of_the_records_decides_and_not_that_of_the_markers() -> None:

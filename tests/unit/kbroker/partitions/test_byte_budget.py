@@ -2,7 +2,7 @@
 
 import random
 
-from kbroker.partitions.byte_budget import ByteBudget, Turn
+from kbroker.network.pure.byte_budget import ByteBudget, Turn
 
 
 def take(budget, ticket, size_bytes, *, is_slow):

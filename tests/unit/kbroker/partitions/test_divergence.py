@@ -7,8 +7,8 @@ import random
 import pytest
 
 from duolog_protocol.broker.broker_messages import EpochEndOffset
-from duolog_runtime.files import RealFiles
-from kbroker.partitions.divergence import common_end, diverging_epoch, truncation_offset
+from duolog_runtime.disk.files import RealFiles
+from kbroker.replication.pure.divergence import common_end, diverging_epoch, truncation_offset
 from kbroker.storage.state.epoch_cache import EpochCache
 
 

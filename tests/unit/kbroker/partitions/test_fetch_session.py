@@ -10,13 +10,13 @@ import pytest
 
 from duolog_protocol.broker.broker_messages import FetchPartition, FetchResponse
 from duolog_protocol.types import TopicPartition
-from kbroker import partitions
-from kbroker.partitions.leader_disputes import CUT_OFF
+from kbroker.replication import pure as partitions
+from kbroker.replication.pure.leader_disputes import CUT_OFF
 
 # A test cannot subclass a compiled class, so it loads the source.
 SOURCE = runpy.run_path(
     str(Path(partitions.__file__).with_name("fetch_session.py")),
-    run_name="kbroker.partitions.fetch_session_source",
+    run_name="kbroker.replication.pure.fetch_session_source",
 )
 FetchSession = SOURCE["FetchSession"]
 CONSTANTS = FetchSession.begin.__globals__

@@ -3,9 +3,9 @@
 import pytest
 
 from duolog_protocol.types import LeaderAndEpoch
-from kbroker.partitions.catch_up import Backlog
-from kbroker.partitions.handover import Handover, HandoverStage, Urgency
-from kbroker.partitions.partition import Partition
+from kbroker.replication.pure.catch_up import Backlog
+from kbroker.replication.pure.handover import Handover, HandoverStage, Urgency
+from kbroker.replication.pure.partition import Partition
 
 TIMEOUT_MS = 3_000
 FETCH_BYTES = 70

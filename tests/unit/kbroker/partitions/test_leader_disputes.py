@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from kbroker.partitions.leader_disputes import LeaderDisputes
+from kbroker.replication.pure.leader_disputes import LeaderDisputes
 
 UNKNOWN = Code.UNKNOWN_TOPIC_OR_PARTITION
 

@@ -6,7 +6,7 @@ import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import LeaderAndEpoch
-from kbroker.partitions.partition import Partition
+from kbroker.replication.pure.partition import Partition
 
 LEADER = LeaderAndEpoch(1, 4)
 

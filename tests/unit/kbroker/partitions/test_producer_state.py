@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.config import BrokerConfig
-from kbroker.partitions.producer_state import SLICE_COUNT, Duplicate, ProducerStates, next_sequence
+from kbroker.settings.broker_config import BrokerConfig
+from kbroker.storage.pure.producer_state import (
+    SLICE_COUNT,
+    Duplicate,
+    ProducerStates,
+    next_sequence,
+)
 from tests.unit.kbroker.storage_support import batch, header_of
 
 FENCED = KafkaErrorCode.INVALID_PRODUCER_EPOCH

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kbroker.partitions.purgatory import Purgatory
+from kbroker.replication.pure.purgatory import Purgatory
 
 
 class Waiting:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kbroker.partitions.purge_rules import (
+from kbroker.replication.pure.purge_rules import (
     CompactedLog,
     follower_purge_offset,
     has_missed_marker,

@@ -4,7 +4,7 @@ import pytest
 
 from duolog_protocol.batches.batch_headers import read_header
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.partitions.rejected_batches import RejectedBatches
+from kbroker.replication.pure.rejected_batches import RejectedBatches
 from tests.unit.kbroker.server.replication.replica_support import encode
 
 GAP = KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from kbroker.partitions.replica_health import (
+from kbroker.replication.pure.replica_health import (
     HEALTHY,
     Done,
     Effect,

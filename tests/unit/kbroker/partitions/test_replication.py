@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.types import LeaderAndEpoch
-from kbroker.partitions.partition import IsrChange, Partition
+from kbroker.replication.pure.partition import IsrChange, Partition
 
 MAX_LAG_MS = 30_000
 ALL = (1, 2, 3)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from kbroker.controller.topic_names import MAX_NAME_CHARS, colliding_name, name_problem
-from kbroker.partitions.topic_config import Durability, TimestampType, TopicConfig, documentation
-from kbroker.server.logs.log_settings import log_config
+from kbroker.metadata.topic_config import Durability, TimestampType, TopicConfig, documentation
+from kbroker.metadata.topic_names import MAX_NAME_CHARS, colliding_name, name_problem
+from kbroker.storage.manager.log_settings import log_config
 
 
 def test_topic_settings_override_the_broker_defaults() -> None:

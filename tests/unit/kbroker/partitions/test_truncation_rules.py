@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.broker.broker_messages import EpochEndOffset
-from kbroker.partitions.truncation_rules import (
+from kbroker.replication.pure.truncation_rules import (
     Doubt,
     FollowerLog,
     FreshStart,

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_protocol.errors import BrokerNotAvailableError
-from kbroker.controller.metadata_image import EMPTY_IMAGE
+from kbroker.metadata.metadata_image import EMPTY_IMAGE
 from kbroker.server import loading
 from kbroker.server.loading import Loading
 

@@ -9,15 +9,15 @@ import pytest
 
 from duolog_protocol.broker.repair_messages import LeaderCompaction
 from duolog_protocol.errors import DataDirectoryError
-from kbroker.controller import znodes
-from kbroker.controller.metadata_image import NO_LEADER, BrokerInfo, PartitionImage, TopicImage
-from kbroker.controller.planning import elections
-from kbroker.partitions.replica_health import LogDefect
+from kbroker.controller.every_broker.directory_generations import GenerationTracker
+from kbroker.controller.every_broker.outage import _lists
+from kbroker.controller.pure.planning import elections
+from kbroker.metadata import znodes
+from kbroker.metadata.metadata_image import NO_LEADER, BrokerInfo, PartitionImage, TopicImage
+from kbroker.replication.compaction_reports import CompactionReports
+from kbroker.replication.pure.replica_health import LogDefect
+from kbroker.replication.purge_offsets import PurgeOffsets
 from kbroker.server.cleanup import Cleanup
-from kbroker.server.control.every_broker.directory_generations import GenerationTracker
-from kbroker.server.control.every_broker.outage import _lists
-from kbroker.server.replication.compaction_reports import CompactionReports
-from kbroker.server.replication.purge_offsets import PurgeOffsets
 
 from .replication.replica_support import NO_TOPICS, TOPIC_ID, ReplicaHost, image
 from .replication.replication_support import KEY, Cluster

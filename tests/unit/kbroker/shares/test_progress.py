@@ -9,9 +9,9 @@ import pytest
 from duolog_protocol.broker.share_messages import ShareProgress, StoredRange, StoreShareStateRequest
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
-from kbroker.groups.shares.progress import GroupProgress
-from kbroker.groups.shares.records import reader_of
+from kbroker.groups.pure.shares.progress import GroupProgress
+from kbroker.groups.pure.shares.records import reader_of
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
 
 TOPIC = TopicImage("t", "id", {0: PartitionImage((1,), 1, 4, (1,), 0, 0, 0)}, {})
 GROWN = TOPIC._replace(partitions=dict.fromkeys(range(3)))

@@ -1,6 +1,6 @@
 """The order in which a session's partitions are served."""
 
-from kbroker.shares.sessions import Sessions
+from kbroker.shares.pure.sessions import Sessions
 
 A, B, C = ("id", 0), ("id", 1), ("id", 2)
 

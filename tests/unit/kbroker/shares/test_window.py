@@ -18,10 +18,16 @@ from duolog_protocol.broker.share_messages import (
     ShareProgress,
 )
 from duolog_protocol.errors import BrokerError, InvalidRequestError
-from kbroker.coordinator_common.record_batches import encode_batch, record_ends
-from kbroker.groups.shares.group import partitions_of
-from kbroker.shares.delivery import Delivery
-from kbroker.shares.window import MAX_EXCESS, WHOLE_BATCHES, Window, WindowLimits, check_batches
+from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
+from kbroker.groups.pure.shares.group import partitions_of
+from kbroker.shares.pure.delivery import Delivery
+from kbroker.shares.pure.window import (
+    MAX_EXCESS,
+    WHOLE_BATCHES,
+    Window,
+    WindowLimits,
+    check_batches,
+)
 
 LIMITS = WindowLimits(lock_duration_ms=100, delivery_limit=3, max_locks=20)
 

@@ -10,10 +10,10 @@ import pytest
 from duolog_cluster.sim.call_faults import CallFault, FaultKind
 from duolog_cluster.sim.disk import PowerLoss, SimDisk
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.files import make_directory
-from kbroker.partitions.producer_state import ProducerStates
+from duolog_runtime.disk.files import make_directory
 from kbroker.storage.directory.text_files import LogDirCheckpoints
 from kbroker.storage.log import Log
+from kbroker.storage.pure.producer_state import ProducerStates
 from kbroker.storage.recovery import create_log, open_log
 from tests.unit.kbroker.storage.compaction_support import (
     compact,

@@ -6,7 +6,7 @@ import pytest
 
 from duolog_cluster.sim.disk import SimDisk
 from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT
-from duolog_runtime.steps import run_now
+from duolog_runtime.disk.steps import run_now
 from kbroker.storage.repair import comparison
 from kbroker.storage.repair.comparison import Served, missing_records
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.directory import text_files
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.errors import DiskFullError, LogOfflineError, OffsetOutOfRangeError
-from duolog_runtime.steps import run_now
+from duolog_runtime.disk.steps import run_now
 from kbroker.storage import timestamps
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import LogConfig, OutOfOrderAppendError

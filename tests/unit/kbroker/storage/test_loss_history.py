@@ -2,7 +2,7 @@
 
 import pytest
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.directory.loss_history import LossHistory
 from kbroker.storage.directory.text_files import CheckpointFormatError
 

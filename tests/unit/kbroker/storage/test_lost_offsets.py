@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.batches.records import BatchBuilder, stamp
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.repair.lost_offsets import EndFacts, LostOffsets, end_of_segments, proven_end
 from kbroker.storage.segment import LOG_SUFFIX, file_name
 

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from duolog_runtime.steps import blocking, run_now
+from duolog_runtime.disk.steps import blocking, run_now
 from kbroker.storage.maintenance import LogJob, Maintenance
 
 EXPECTED = """

@@ -2,7 +2,7 @@
 
 import pytest
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.compaction.purge_state import NO_LIMIT, PurgeState
 
 

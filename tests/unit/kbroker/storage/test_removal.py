@@ -6,16 +6,16 @@ from pathlib import Path
 import pytest
 
 import kbroker
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage import removal
 
 PACKAGE = Path(kbroker.__file__).parent
 CALLS = {"unlink", "truncate", "ftruncate", "rmdir", "rmtree", "removedirs", "rename"}
 OTHER_FILES = {
     "__main__.py": ["os.remove(f'{config.data}/jaas-users')"],
-    "groups/consumers/heartbeats.py": ["group.rename(static, member_id)"],
-    "server/control/every_broker/session_file.py": ["self._files.unlink(self._path)"],
-    "server/logs/failures.py": ["self.files.rename(f'{self.directory}/{LOCK_FILE}', path)"],
+    "groups/pure/consumers/heartbeats.py": ["group.rename(static, member_id)"],
+    "controller/every_broker/session_file.py": ["self._files.unlink(self._path)"],
+    "storage/manager/failures.py": ["self.files.rename(f'{self.directory}/{LOCK_FILE}', path)"],
     "storage/directory/text_files.py": [
         "file.truncate(0)",
         "files.rename(temporary, path)",
@@ -28,7 +28,7 @@ OTHER_FILES = {
         "self.files.unlink(token_file.path)",
     ],
     "storage/directory/journal.py": ["files.unlink(path)"],
-    "server/logs/directory_owner.py": ["files.unlink(f'{directory}/{META_PROPERTIES_FILE}')"],
+    "storage/manager/directory_owner.py": ["files.unlink(f'{directory}/{META_PROPERTIES_FILE}')"],
     "storage/log.py": ["self.files.unlink(leftover)"],
     "storage/state/checkpoint_format.py": ["files.unlink(checkpoint_path(directory, offset))"],
     "storage/state/producer_snapshot.py": [

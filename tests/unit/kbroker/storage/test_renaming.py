@@ -3,7 +3,7 @@
 import errno
 import os
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.removal import Reason, retire_directory
 
 

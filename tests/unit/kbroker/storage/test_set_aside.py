@@ -7,7 +7,7 @@ import pytest
 
 from duolog_cluster.sim.disk import PowerLoss, SimDisk
 from duolog_protocol.errors import DiskFullError
-from duolog_runtime.steps import run_now
+from duolog_runtime.disk.steps import run_now
 from kbroker.storage.log_types import LogConfig
 from kbroker.storage.removal import Reason
 from kbroker.storage.repair.comparison import Served, missing_records

@@ -11,16 +11,16 @@ from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.coordinator_common.record_fields import UnreadableRecordError
-from kbroker.coordinator_common.timers import Timers
-from kbroker.groups.replay import Replay
-from kbroker.transactions.coordinator import (
+from kbroker.coordinator.pure.record_fields import UnreadableRecordError
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.coordinator.pure.timers import Timers
+from kbroker.transactions.pure.coordinator import (
     ABORT_RETRY_MS,
     MAX_WAIT_MS,
     MAX_WAITING,
     PartitionTransactions,
 )
-from kbroker.transactions.state_records import State, Transaction, decode_record, encode_record
+from kbroker.transactions.pure.state_records import State, Transaction, decode_record, encode_record
 
 A, B = TopicPartitionName("a", 0), TopicPartitionName("b", 1)
 TIMEOUT_MS = 60_000

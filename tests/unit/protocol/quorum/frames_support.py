@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.frames import Frame, FrameDecoder
-from duolog_protocol.quorum.quorum_codec import MAX_PEER_FRAME_BYTES
+from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES
 
 
 def frames_of(pieces: list[Piece]) -> list[Frame]:

@@ -12,13 +12,13 @@ from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.connection import ServerConnection, ServerState
 from duolog_protocol.errors import DecodeError, FrameTooLargeError, RemoteProtocolError
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum.peer_decoder import PeerDecoder, PeerStage
-from duolog_protocol.quorum.quorum_codec import (
-    MAX_PEER_FRAME_BYTES,
-    MAX_SMALL_FRAME_BYTES,
-    encode_message,
+from duolog_protocol.types import (
+    MAX_CHUNK_BYTES,
 )
-from duolog_protocol.quorum.quorum_messages import (
+from tests.unit.protocol.samples import PEER_SAMPLES
+from zkserver.wire.peer_decoder import PeerDecoder, PeerStage
+from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, encode_message
+from zkserver.wire.quorum_messages import (
     PEER_VERSION,
     Ack,
     Commit,
@@ -41,10 +41,6 @@ from duolog_protocol.quorum.quorum_messages import (
     SnapshotChunk,
     Vote,
 )
-from duolog_protocol.types import (
-    MAX_CHUNK_BYTES,
-)
-from tests.unit.protocol.samples import PEER_SAMPLES
 
 ELECTION, LEARNER = PeerPurpose.ELECTION, PeerPurpose.LEARNER
 HELLO = PeerHello(2, 0xE5, LEARNER, PEER_VERSION)

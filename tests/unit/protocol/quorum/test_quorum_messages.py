@@ -17,8 +17,11 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.frames import Frame, FrameDecoder
 from duolog_protocol.native.decoding import Cursor
-from duolog_protocol.quorum import quorum_codec
-from duolog_protocol.quorum.quorum_codec import (
+from tests.unit.protocol.samples import PEER_SAMPLES
+from zkserver.core.config import CoreConfig
+from zkserver.storage.groups import MAX_GROUP_BYTES
+from zkserver.wire import quorum_codec
+from zkserver.wire.quorum_codec import (
     MAX_PEER_FRAME_BYTES,
     MAX_SMALL_FRAME_BYTES,
     PREFERRED_PROPOSAL_BYTES,
@@ -27,7 +30,7 @@ from duolog_protocol.quorum.quorum_codec import (
     peer_frame_limit,
     proposals_of,
 )
-from duolog_protocol.quorum.quorum_messages import (
+from zkserver.wire.quorum_messages import (
     MAX_PROPOSAL_BYTES,
     MAX_PROPOSAL_RECORDS,
     MAX_REFUSAL_BYTES,
@@ -47,10 +50,7 @@ from duolog_protocol.quorum.quorum_messages import (
     Proposal,
     Vote,
 )
-from duolog_protocol.zk.txns import MAX_LEVEL_1_TXN_BYTES, MAX_TXN_BYTES
-from tests.unit.protocol.samples import PEER_SAMPLES
-from zkserver.core.config import CoreConfig
-from zkserver.storage.groups import MAX_GROUP_BYTES
+from zkserver.wire.txns import MAX_LEVEL_1_TXN_BYTES, MAX_TXN_BYTES
 
 from .frames_support import frame_of, frames_of
 

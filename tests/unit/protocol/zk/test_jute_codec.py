@@ -9,9 +9,6 @@ import pytest
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.types import Acl, Stat
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import JuteDecoder
-from duolog_protocol.zk.zk_codec import MAX_JOINED_DATA_BYTES
 from tests.jute_support import (
     Reader,
     ReplyFrame,
@@ -22,6 +19,9 @@ from tests.jute_support import (
     i32,
     request,
 )
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder
+from zkserver.wire.zk_codec import MAX_JOINED_DATA_BYTES
 
 from .jute_samples import golden
 

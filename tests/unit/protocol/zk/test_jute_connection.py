@@ -12,9 +12,9 @@ from duolog_protocol.errors import RemoteProtocolError, RequestTooLargeError
 from duolog_protocol.types import Stat
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.jute import encode_bytes, jute_hello
-from duolog_protocol.zk.jute_codec import JuteCodec
 from duolog_protocol.zk.jute_connection import OPERATIONS, JuteConnection, read_connect
-from duolog_protocol.zk.jute_decoder import JuteDecoder
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder
 
 from .jute_samples import DIGEST, MULTI, SAMPLES
 

@@ -13,9 +13,7 @@ import pytest
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.jute import JuteReader
-from duolog_protocol.zk.jute_decoder import JuteDecoder, JuteRequest
 from duolog_protocol.zk.jute_requests import BODIES
-from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 from tests.jute_support import (
     boolean,
     buffer,
@@ -30,6 +28,8 @@ from tests.jute_support import (
     vector,
 )
 from tests.unit.protocol.zk.jute_samples import SAMPLES
+from zkserver.wire.jute_decoder import JuteDecoder, JuteRequest
+from zkserver.wire.zk_codec import REFUSED, Refusal
 
 from .jute_samples import ROOT, golden
 

@@ -9,9 +9,9 @@ import pytest
 from duolog_protocol.apis import encode_error, encode_event
 from duolog_protocol.types import Stat
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.zk_codec import MAX_JOINED_DATA_BYTES, NativeCodec
-from duolog_protocol.zk.zk_decoder import NativeDecoder
 from tests.unit.protocol.samples import STAT, ZK_RESPONSES
+from zkserver.wire.zk_codec import MAX_JOINED_DATA_BYTES, NativeCodec
+from zkserver.wire.zk_decoder import NativeDecoder
 
 ZXID = (7 << 32) + 9
 LEAST = Stat(0, 0, 0, 0, 0, -1, 0, 0, 0, 0, 0)

@@ -18,12 +18,12 @@ from duolog_protocol.connection import request_problem
 from duolog_protocol.errors import DecodeError, FrameTooLargeError, RemoteProtocolError
 from duolog_protocol.frames import FrameDecoder, encode_frame
 from duolog_protocol.native.envelope import read_request
-from duolog_protocol.zk import zk_decoder
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.recent_reads import MAX_RECENT_READS, RecentReads
-from duolog_protocol.zk.zk_codec import REFUSED, NativeCodec, Refusal
-from duolog_protocol.zk.zk_decoder import NativeDecoder, NativeRequest
 from tests.unit.protocol.samples import ZK_REQUESTS
+from zkserver.wire import zk_decoder
+from zkserver.wire.recent_reads import MAX_RECENT_READS, RecentReads
+from zkserver.wire.zk_codec import REFUSED, NativeCodec, Refusal
+from zkserver.wire.zk_decoder import NativeDecoder, NativeRequest
 
 LIMIT = 1 << 21
 UNKNOWN, UNSUPPORTED, UNDECODABLE = -6, -1002, -5

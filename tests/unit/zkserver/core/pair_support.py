@@ -12,17 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from duolog_protocol.quorum.peer_decoder import PeerDecoder
-from duolog_protocol.quorum.quorum_codec import encode_message
-from duolog_protocol.quorum.quorum_messages import (
-    PEER_VERSION,
-    Answers,
-    PeerHello,
-    PeerMessage,
-    PeerPurpose,
-)
-from duolog_protocol.zk.jute_codec import JuteCodec
-from duolog_protocol.zk.jute_decoder import JuteDecoder
 from tests.jute_support import (
     Connected,
     ReplyFrame,
@@ -55,6 +44,11 @@ from zkserver.core.events import (
     Send,
     SessionAttached,
 )
+from zkserver.wire.jute_codec import JuteCodec
+from zkserver.wire.jute_decoder import JuteDecoder
+from zkserver.wire.peer_decoder import PeerDecoder
+from zkserver.wire.quorum_codec import encode_message
+from zkserver.wire.quorum_messages import PEER_VERSION, Answers, PeerHello, PeerMessage, PeerPurpose
 
 WALL_MS = 1_700_000_000_000
 LINK = "link of the learner"

@@ -7,10 +7,8 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import Answers
 from duolog_protocol.types import make_zxid
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import TxnKind, encode_txn
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.ensemble_core import EnsembleCore
@@ -22,6 +20,8 @@ from zkserver.core.ensemble_events import (
 )
 from zkserver.core.events import MayApply, PauseReading, Received, ResumeReading
 from zkserver.tree.session_tracker import Session
+from zkserver.wire.quorum_messages import Answers
+from zkserver.wire.txns import TxnKind, encode_txn
 
 WALL_MS = 1_700_000_000_000
 PING = (zk.PING.key, 0, zk.Empty())

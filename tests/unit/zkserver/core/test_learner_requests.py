@@ -7,8 +7,6 @@ from typing import Any
 
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.quorum.long_requests import encode_fields
-from duolog_protocol.quorum.quorum_messages import Answers, LongRequest, Requests
 from duolog_protocol.types import Acl
 from duolog_protocol.zk import zk_messages as zk
 from zkserver.core.config import CoreConfig
@@ -16,6 +14,8 @@ from zkserver.core.ensemble_core import EnsembleCore
 from zkserver.core.ensemble_events import DropLearner, RequestsForwarded, SendToLearner
 from zkserver.core.events import Append, MayApply
 from zkserver.tree.session_tracker import session_password
+from zkserver.wire.long_requests import encode_fields
+from zkserver.wire.quorum_messages import Answers, LongRequest, Requests
 
 NOW_MS, WALL_MS = 1_000, 1_700_000_000_000
 

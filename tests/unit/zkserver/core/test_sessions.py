@@ -7,9 +7,9 @@ import pytest
 from duolog_protocol.error_codes import ZkErrorCode as Code
 from duolog_protocol.types import OPEN_ACL_UNSAFE, ZXID_COUNTER_LAST, make_zxid
 from duolog_protocol.zk import zk_messages as zk
-from duolog_protocol.zk.txns import TxnKind, decode_txn
 from zkserver.core.config import CoreConfig
 from zkserver.core.events import TimerFired
+from zkserver.wire.txns import TxnKind, decode_txn
 
 from ..core_support import Client, Server
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 
-from duolog_protocol.zk.txns import TxnKind, decode_txn, encode_txn
 from zkserver.core.config import CoreConfig
 from zkserver.core.ensemble_core import EnsembleCore
 from zkserver.core.events import Append
 from zkserver.tree.datatree import CONFIG_PATH
+from zkserver.wire.txns import TxnKind, decode_txn, encode_txn
 from zkserver.zab.members import config_data, parse_config
 
 STORED = b"server.1=a:2888:2888:participant;a:2181\nserver.2=b:2888:4000:observer\nversion=9"

@@ -14,7 +14,7 @@ from duolog_cluster.sim.disk import DiskFaults, SimDisk
 from duolog_protocol.codec import Piece
 from duolog_protocol.types import make_zxid
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 from duolog_runtime.logs import RecordingLogger
 from zkserver.core.connection import Codec, Connection
 from zkserver.core.events import (

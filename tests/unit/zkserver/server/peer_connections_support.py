@@ -10,9 +10,13 @@ from typing import Any
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum.peer_decoder import PeerDecoder, Received
-from duolog_protocol.quorum.quorum_codec import encode_message
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_runtime.clocks import ManualClock
+from duolog_runtime.logs import RecordingLogger
+from tests.harness.waits import until
+from zkserver.server.peer_connections import PeerConnections, PeerLink
+from zkserver.wire.peer_decoder import PeerDecoder, Received
+from zkserver.wire.quorum_codec import encode_message
+from zkserver.wire.quorum_messages import (
     PEER_VERSION,
     Notification,
     PeerHello,
@@ -23,10 +27,6 @@ from duolog_protocol.quorum.quorum_messages import (
     Pong,
     Vote,
 )
-from duolog_runtime.clocks import ManualClock
-from duolog_runtime.logs import RecordingLogger
-from tests.harness.waits import until
-from zkserver.server.peer_connections import PeerConnections, PeerLink
 
 ENSEMBLE_ID = 0xE5
 HOST = "127.0.0.1"

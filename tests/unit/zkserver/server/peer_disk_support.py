@@ -11,7 +11,7 @@ from duolog_cluster.sim.disk_nodes import FileNode
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import StorageError
 from duolog_protocol.types import make_zxid
-from duolog_runtime.disk import InlineDisk
+from duolog_runtime.disk.executor import InlineDisk
 from zkserver.server.peer_disk import PeerDisk
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.txnlog import LogOptions

@@ -16,9 +16,9 @@ import pytest
 import pytest_asyncio
 
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
-from duolog_runtime.files import RealFiles
-from duolog_runtime.http_server import HttpRequest, HttpResponse
+from duolog_runtime.daemon.http_server import HttpRequest, HttpResponse
+from duolog_runtime.disk.executor import InlineDisk
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import RecordingLogger
 from tests.jute_support import buffer, connect_request, i32, request, ustring
 from zkserver.config import FOUR_LETTER_WORDS, MASKED, ServerConfig

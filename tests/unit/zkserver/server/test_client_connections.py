@@ -16,12 +16,11 @@ from typing import Any, cast
 import pytest
 
 from duolog_protocol.apis import ApiVersionsRequest
-from duolog_protocol.zk.recent_reads import RecentReads
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.tls import TlsLayer
-from duolog_runtime.tls_context import ServerTls, TlsFiles
+from duolog_runtime.net.connection import ServerLink
+from duolog_runtime.security.tls import TlsLayer
+from duolog_runtime.security.tls_context import ServerTls, TlsFiles
 from tests.harness.tls_files import client_context, copy_tls_files
 from zkserver.core.connection import Connection
 from zkserver.core.events import ConnectionLost, Event, Received
@@ -31,6 +30,7 @@ from zkserver.server.client_connections import (
     Reply,
     new_native_decoder,
 )
+from zkserver.wire.recent_reads import RecentReads
 
 UNLIMITED = ConnectionLimits(
     max_connections=0,

@@ -22,4 +22,4 @@ def test_a_standalone_server_imports_neither_the_ensemble_nor_the_tools() -> Non
         "zkserver.server.ensemble_driver",
     )
     surplus = {each for each in found if each.startswith(unused)} - {"zkserver.zab.members"}
-    assert not surplus | (found & {"duolog_protocol.quorum.quorum_messages", "argparse"})
+    assert not surplus | (found & {"zkserver.wire.quorum_messages", "argparse"})

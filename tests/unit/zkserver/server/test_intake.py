@@ -4,11 +4,11 @@ from unittest import mock
 
 import pytest
 
-from duolog_protocol.zk.jute_decoder import JuteDecoder
 from duolog_runtime.clocks import ManualClock
 from tests.jute_support import buffer, connect_request, i32, request, ustring
 from zkserver.server.client_memory import ClientMemory
 from zkserver.server.intake import Intake, PacedLink
+from zkserver.wire.jute_decoder import JuteDecoder
 
 SET_DATA = 5
 

@@ -16,17 +16,10 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_protocol.quorum.quorum_messages import (
-    FollowerInfo,
-    PeerRefusal,
-    Ping,
-    Proposal,
-    RefusalReason,
-)
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.tls import TlsLayer
-from duolog_runtime.tls_context import LOOK_INTERVAL_MS, PeerTls
+from duolog_runtime.security.tls import TlsLayer
+from duolog_runtime.security.tls_context import LOOK_INTERVAL_MS, PeerTls
 from tests.harness.tls_files import copy_tls_files, write_certificate
 from tests.harness.waits import until
 from tests.unit.zkserver.server.peer_connections_support import (
@@ -48,6 +41,7 @@ from tests.unit.zkserver.server.peer_connections_support import (
 from zkserver.config import ServerConfig, TlsOptions
 from zkserver.security import load_peer_tls
 from zkserver.server import peer_connections, peer_hosts, peer_link
+from zkserver.wire.quorum_messages import FollowerInfo, PeerRefusal, Ping, Proposal, RefusalReason
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ import pytest
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.config import load_config
+from duolog_runtime.daemon.config import load_config
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.users_file import MAX_USERS_FILE_BYTES
+from duolog_runtime.security.users_file import MAX_USERS_FILE_BYTES
 from tests.harness.tls_files import write_certificate
 from zkserver.access.auth import DEFAULT_SCHEMES
 from zkserver.config import ServerConfig
@@ -181,7 +181,7 @@ def test_users_file_of_root_may_be_shared_with_a_group(
 ) -> None:
     path = users_file(tmp_path, b"bob=x\n")
     found = Mock(st_uid=0, st_mode=0o440)
-    monkeypatch.setattr("duolog_runtime.users_file.os", Mock(fstat=lambda _: found))
+    monkeypatch.setattr("duolog_runtime.security.users_file.os", Mock(fstat=lambda _: found))
     monkeypatch.setattr("duolog_runtime.system.os", Mock(geteuid=lambda: 7))
     assert read_users(path) == {"bob": "x"}
     for found.st_uid, found.st_mode in ((0, 0o444), (0, 0o460), (7, 0o440)):

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from duolog_cluster.sim.disk import PowerLoss
-from duolog_protocol.quorum.quorum_messages import SnapshotBegin, SnapshotChunk, SnapshotEnd
+from zkserver.wire.quorum_messages import SnapshotBegin, SnapshotChunk, SnapshotEnd
 from zkserver.zab.peer_events import (
     ChunkWritten,
     DropSnapshot,

@@ -9,7 +9,7 @@ import pytest
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, DiskFullError
 from duolog_protocol.types import make_zxid
-from duolog_runtime.files import DirectoryLockedError, RealFiles
+from duolog_runtime.disk.files import DirectoryLockedError, RealFiles
 from tests.harness.disks import ScratchDisk
 from tests.unit.zkserver.storage_support import (
     DIRECTORY,

@@ -17,7 +17,7 @@ from duolog_protocol.errors import (
     LogOfflineError,
 )
 from duolog_protocol.types import make_zxid
-from duolog_runtime.files import Buffer
+from duolog_runtime.disk.files import Buffer
 from tests.harness.disks import ScratchDisk
 from tests.unit.zkserver.storage_support import (
     DIRECTORY,

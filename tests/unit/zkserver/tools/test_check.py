@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.zk.txns import TxnKind, encode_txn
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.unit.zkserver.tools_support import (
     Maker,
     content,
@@ -30,6 +29,7 @@ from zkserver.tools.read_only import ReadOnlyFiles, decode, read_state, reading
 from zkserver.tree.snapshot import Snapshot
 from zkserver.tree.snapshot_loading import load_snapshot
 from zkserver.tree.state import ReplicatedState
+from zkserver.wire.txns import TxnKind, encode_txn
 
 
 @pytest.fixture

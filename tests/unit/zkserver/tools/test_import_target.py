@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from duolog_protocol.errors import DataDirectoryError
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.harness import ROOT
 from zkserver.storage.epoch_files import read_identity, write_identity
 from zkserver.storage.recovery import DataDirectory

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from duolog_protocol.zk.txns import zxid_of
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.unit.zkserver.tools_support import Maker, create, make_directory, run
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.snapshot import snapshot_name
+from zkserver.wire.txns import zxid_of
 
 
 @pytest.fixture

@@ -12,8 +12,7 @@ import pytest
 
 from duolog_protocol.errors import StorageError
 from duolog_protocol.types import epoch_of
-from duolog_protocol.zk.txns import encode_txn
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.unit.zkserver import zookeeper_support as zk
 from tests.unit.zkserver.tools_support import Maker, content, create, make_directory, run
 from zkserver.storage.epoch_files import EpochFiles, read_identity
@@ -23,6 +22,7 @@ from zkserver.tools.json_lines import dump_line, parse_state, state_lines
 from zkserver.tools.read_only import ReadOnlyFiles, read_state
 from zkserver.tools.seeding import seed_directory
 from zkserver.tree.state import ReplicatedState
+from zkserver.wire.txns import encode_txn
 
 
 @pytest.fixture

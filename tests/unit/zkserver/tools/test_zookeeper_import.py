@@ -19,7 +19,7 @@ import pytest
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, StorageError
 from duolog_protocol.types import Acl
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.unit.zkserver import zookeeper_support as zk
 from zkserver.storage.recovery import DataDirectory
 from zkserver.tools.cli import run

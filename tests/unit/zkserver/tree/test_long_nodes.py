@@ -10,7 +10,10 @@ from duolog_protocol.types import (
     OPEN_ACL_UNSAFE,
     Acl,
 )
-from duolog_protocol.zk.txns import (
+from zkserver.tree.snapshot import Snapshot
+from zkserver.tree.snapshot_loading import load_snapshot
+from zkserver.tree.state import ReplicatedState
+from zkserver.wire.txns import (
     CLOSE_SESSION_BYTES,
     Body,
     TxnKind,
@@ -18,9 +21,6 @@ from duolog_protocol.zk.txns import (
     decode_txn,
     encode_txn,
 )
-from zkserver.tree.snapshot import Snapshot
-from zkserver.tree.snapshot_loading import load_snapshot
-from zkserver.tree.state import ReplicatedState
 
 LENGTHS = (65_533, 65_534, 65_535, 65_536, 1_000_000)
 """Lengths of a name; its path has one more byte."""

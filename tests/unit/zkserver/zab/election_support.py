@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from heapq import heappop, heappush
 
-from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
+from zkserver.wire.quorum_messages import Notification, PeerState, Vote
 from zkserver.zab.election import Decision, Looking, reply_to_looking
 from zkserver.zab.members import Member
 from zkserver.zab.membership import Membership

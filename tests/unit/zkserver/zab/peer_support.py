@@ -18,8 +18,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Proposal
 from duolog_protocol.types import counter_of, epoch_of, make_zxid
+from zkserver.wire.quorum_messages import Notification, PeerState, Proposal
 from zkserver.zab.epoch_ends import EpochEnds
 from zkserver.zab.members import Member
 from zkserver.zab.membership import Membership, Memberships, membership_of

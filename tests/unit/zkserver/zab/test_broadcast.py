@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import Proposal
 from duolog_protocol.types import make_zxid
+from zkserver.wire.quorum_messages import Proposal
 from zkserver.zab.broadcast import Broadcast
 from zkserver.zab.quorum import Quorums
 

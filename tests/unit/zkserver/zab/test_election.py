@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
+from zkserver.wire.quorum_messages import Notification, PeerState, Vote
 from zkserver.zab.election import NO_VOTE, Decision, Looking, reply_to_looking
 from zkserver.zab.members import Member
 from zkserver.zab.membership import Membership

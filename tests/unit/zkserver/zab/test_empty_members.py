@@ -2,7 +2,7 @@
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import NewLeader, Notification, PeerState, Vote
+from zkserver.wire.quorum_messages import NewLeader, Notification, PeerState, Vote
 from zkserver.zab.peer_events import InitializeFound, NotificationReceived
 
 from .peer_support import Ensemble

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import make_zxid
+from zkserver.wire.quorum_messages import (
     Ack,
     AckEpoch,
     ChunkStored,
@@ -25,8 +26,7 @@ from duolog_protocol.quorum.quorum_messages import (
     UpToDate,
     Vote,
 )
-from duolog_protocol.types import make_zxid
-from duolog_protocol.zk.txns import LEVEL_LAST
+from zkserver.wire.txns import LEVEL_LAST
 from zkserver.zab.peer_events import PeerTimerFired
 
 from .peer_support import DEFAULTS, Ensemble, established, proposal

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import EpochStart, ForeignHistory, HistoryProof
+from zkserver.wire.quorum_messages import EpochStart, ForeignHistory, HistoryProof
 from zkserver.zab.lineage import Lineage
 
 from .peer_support import Ensemble, zxid_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from duolog_protocol.quorum.quorum_messages import Ping, Pong
+from zkserver.wire.quorum_messages import Ping, Pong
 from zkserver.zab.peer_events import ConfirmLead, StepDown
 
 from .peer_support import Ensemble, established

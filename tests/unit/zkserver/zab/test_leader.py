@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import ZXID_COUNTER_LAST, make_zxid
+from zkserver.wire.quorum_messages import (
     Ack,
     AckEpoch,
     Commit,
@@ -16,8 +17,7 @@ from duolog_protocol.quorum.quorum_messages import (
     NewLeaderAck,
     UpToDate,
 )
-from duolog_protocol.types import ZXID_COUNTER_LAST, make_zxid
-from duolog_protocol.zk.txns import LEVEL_LAST
+from zkserver.wire.txns import LEVEL_LAST
 from zkserver.zab.peer_events import LinkOpened, MessageReceived, Propose
 from zkserver.zab.roles import MAX_PENDING_LINKS_PER_SERVER
 

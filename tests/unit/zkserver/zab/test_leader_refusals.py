@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import ZXID_EPOCH_LAST, make_zxid
+from zkserver.wire.quorum_messages import (
     Ack,
     AckEpoch,
     Commit,
@@ -17,7 +18,6 @@ from duolog_protocol.quorum.quorum_messages import (
     Pong,
     Proposal,
 )
-from duolog_protocol.types import ZXID_EPOCH_LAST, make_zxid
 
 from .peer_support import Ensemble, established
 

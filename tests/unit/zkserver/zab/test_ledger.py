@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.types import make_zxid
-from duolog_protocol.zk.txns import TxnKind, encode_txn
+from zkserver.wire.txns import TxnKind, encode_txn
 from zkserver.zab.epoch_ends import EpochEnds
 from zkserver.zab.ledger import Ledger
 from zkserver.zab.members import Member, config_data

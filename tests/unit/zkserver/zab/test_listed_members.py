@@ -2,7 +2,7 @@
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
+from zkserver.wire.quorum_messages import Notification, PeerState, Vote
 from zkserver.zab.election import NO_VOTE, Looking
 from zkserver.zab.listed_members import agreed_members, is_pending, unsafe_change
 from zkserver.zab.members import Member, config_data

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import make_zxid
+from zkserver.wire.quorum_messages import (
     Ack,
     FollowerInfo,
     LeaderInfo,
@@ -13,7 +14,6 @@ from duolog_protocol.quorum.quorum_messages import (
     PeerState,
     Vote,
 )
-from duolog_protocol.types import make_zxid
 from zkserver.zab.election import NO_VOTE
 from zkserver.zab.members import Member
 from zkserver.zab.membership import membership_of

@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from duolog_protocol.quorum.quorum_messages import (
+from duolog_protocol.types import make_zxid
+from zkserver.wire.quorum_messages import (
     ChunkStored,
     Commit,
     LeaderInfo,
@@ -17,7 +18,6 @@ from duolog_protocol.quorum.quorum_messages import (
     Truncate,
     UpToDate,
 )
-from duolog_protocol.types import make_zxid
 from zkserver.zab.epoch_ends import EpochEnds
 from zkserver.zab.leader import Leader, LearnerStage
 from zkserver.zab.peer_events import HistorySent

@@ -16,7 +16,7 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import broker_error
-from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.net.connection import ClientLink, connect
 
 LONG_MS = 20_000
 

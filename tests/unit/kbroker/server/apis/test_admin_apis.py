@@ -22,7 +22,7 @@ from duolog_protocol.broker.admin_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import NotControllerError
-from kbroker.controller import znodes
+from kbroker.metadata import znodes
 from tests.harness.waits import until
 from tests.unit.kbroker.server.apis.admin_support import LONG_MS, AdminClient, admin_client
 from tests.unit.kbroker.server.network.kafka_support import Client

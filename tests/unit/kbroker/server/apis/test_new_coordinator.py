@@ -8,7 +8,7 @@ import pytest
 
 from duolog_protocol.broker.group_messages import OFFSET_FETCH, OffsetFetchGroup, OffsetFetchRequest
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.apis import group_apis
+from kbroker.apis import group_apis
 from tests.unit.client.sim_support import simulated
 
 from ...group_server_support import MemoryTopic, serving

@@ -19,9 +19,9 @@ from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError
-from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
-from kbroker.server.coordinators.transaction_verifier import TransactionVerifier
-from kbroker.server.network.broker_calls import BrokerCalls
+from kbroker.metadata.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
+from kbroker.network.broker_calls import BrokerCalls
+from kbroker.transactions.transaction_verifier import TransactionVerifier
 from tests.harness.waits import until
 
 KEYS = tuple(gm.TopicPartitionName("a", number) for number in range(3))
@@ -298,7 +298,7 @@ async def test_an_operator_finds_and_aborts_a_transaction() -> None:
 async def test_invalid_requests_are_refused_and_a_deleted_topic_blocks_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kbroker.server.coordinators.transaction_markers.RETRY_MS", 0)
+    monkeypatch.setattr("kbroker.transactions.transaction_markers.RETRY_MS", 0)
     async with started() as session:
         with pytest.raises(BrokerError, match="bytes long, not 0"):
             await session.init("")

@@ -13,14 +13,14 @@ from duolog_protocol.broker.broker_messages import CreateTopicResponse, NewTopic
 from duolog_protocol.broker.handover_messages import PrepareHandoverResponse
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.config import BrokerConfig
-from kbroker.controller.lifecycle import BrokerStage
-from kbroker.controller.metadata_image import MetadataImage
-from kbroker.server.control.cluster_control import ClusterControl
-from kbroker.server.control.every_broker.broker_settings import BrokerSettings
-from kbroker.server.control.every_broker.registrar import Registrar
-from kbroker.server.control.every_broker.registration import Registration
-from kbroker.server.control.every_broker.session_file import close_session
+from kbroker.controller.cluster_control import ClusterControl
+from kbroker.controller.every_broker.broker_settings import BrokerSettings
+from kbroker.controller.every_broker.registrar import Registrar
+from kbroker.controller.every_broker.registration import Registration
+from kbroker.controller.every_broker.session_file import close_session
+from kbroker.controller.pure.lifecycle import BrokerStage
+from kbroker.metadata.metadata_image import MetadataImage
+from kbroker.settings.broker_config import BrokerConfig
 from tests.harness.ports import free_ports
 
 LONG_MS = 20_000

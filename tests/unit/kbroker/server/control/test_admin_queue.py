@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from duolog_protocol.errors import NotControllerError
-from kbroker.server.control.admin_queue import AdminQueue, Job
+from kbroker.controller.admin_queue import AdminQueue, Job
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ import pytest
 from duolog.zk import ZkClient
 from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller import znodes
-from kbroker.controller.metadata_image import EMPTY_IMAGE, BrokerInfo
-from kbroker.server.control.every_broker.broker_monitor import BrokerMonitor
-from kbroker.server.network.dialer import PLAIN_DIALER
+from kbroker.controller.every_broker.broker_monitor import BrokerMonitor
+from kbroker.metadata import znodes
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, BrokerInfo
+from kbroker.network.dialer import PLAIN_DIALER
 from tests.harness.waits import until
 
 LONG_SESSION = {"zookeeper_session_timeout_ms": 40_000}

@@ -27,8 +27,8 @@ from duolog_protocol.errors import (
     StorageFullError,
 )
 from duolog_protocol.types import TopicPartition
-from kbroker.controller import znodes
-from kbroker.server.control import admin_queue, controller_link
+from kbroker.controller import admin_queue, controller_link
+from kbroker.metadata import znodes
 from tests.harness.waits import until
 
 from .control_support import LONG_MS, Broker, ZkAndBrokers

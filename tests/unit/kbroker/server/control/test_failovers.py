@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from duolog_runtime.clocks import ManualClock
-from kbroker.controller.metadata_image import EMPTY_IMAGE, BrokerInfo, PartitionImage, TopicImage
-from kbroker.server.control.every_broker import failovers
-from kbroker.server.control.every_broker.failovers import ELECTION_MS, LISTED_MS, Failovers
+from kbroker.controller.every_broker import failovers
+from kbroker.controller.every_broker.failovers import ELECTION_MS, LISTED_MS, Failovers
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, BrokerInfo, PartitionImage, TopicImage
 
 pytestmark = pytest.mark.one_loop
 

@@ -8,8 +8,8 @@ from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.broker.cluster_messages import FeatureUpdate, UpdateFeaturesRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
-from kbroker.controller import znodes
-from kbroker.controller.features import NO_FEATURES, SUPPORTED, Features
+from kbroker.metadata import znodes
+from kbroker.metadata.features import NO_FEATURES, SUPPORTED, Features
 from tests.harness.waits import until
 
 from .control_support import LONG_MS, Broker, ZkAndBrokers
@@ -25,7 +25,7 @@ SECOND = znodes.broker_path(2)
 def no_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other broker is only a znode, so nobody must connect to it."""
     monkeypatch.setattr(
-        "kbroker.server.control.every_broker.broker_monitor.BrokerMonitor.follow", lambda *_: 0
+        "kbroker.controller.every_broker.broker_monitor.BrokerMonitor.follow", lambda *_: 0
     )
 
 

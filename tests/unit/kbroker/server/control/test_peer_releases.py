@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_protocol.errors import ConnectionLostError
-from kbroker.controller import znodes
-from kbroker.controller.features import SUPPORTED
-from kbroker.server.control.every_broker import peer_releases
-from kbroker.server.control.every_broker.broker_monitor import BrokerMonitor
-from kbroker.server.control.every_broker.peer_releases import OldPeerError
-from kbroker.server.network.dialer import Dialer
+from kbroker.controller.every_broker import peer_releases
+from kbroker.controller.every_broker.broker_monitor import BrokerMonitor
+from kbroker.controller.every_broker.peer_releases import OldPeerError
+from kbroker.metadata import znodes
+from kbroker.metadata.features import SUPPORTED
+from kbroker.network.dialer import Dialer
 from tests.harness.waits import until
 
 pytestmark = pytest.mark.one_loop

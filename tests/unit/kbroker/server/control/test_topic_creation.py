@@ -26,11 +26,11 @@ from duolog_protocol.broker.cluster_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, BrokerRequestTimedOutError
-from kbroker.config import BrokerConfig
-from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
-from kbroker.server.control import controller_link
-from kbroker.server.control.every_broker import topic_creation
-from kbroker.server.control.every_broker.topic_creation import TopicCreation
+from kbroker.controller import controller_link
+from kbroker.controller.every_broker import topic_creation
+from kbroker.controller.every_broker.topic_creation import TopicCreation
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, MetadataImage
+from kbroker.settings.broker_config import BrokerConfig
 from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
 
 SETTINGS = {"num_partitions": 4, "offsets_topic_num_partitions": 6}

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kbroker.server.control.every_broker.zk_route import ZkRoute
+from kbroker.controller.every_broker.zk_route import ZkRoute
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import asyncio
 
 from duolog_protocol.errors import ConnectionLostError
-from kbroker.server.control.znode_reader import in_parallel
+from kbroker.controller.znode_reader import in_parallel
 
 
 async def test_a_failed_read_does_not_hide_a_cancellation():

@@ -10,8 +10,8 @@ from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import RealClock
-from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.server.coordinators import coordinator_host
+from kbroker.coordinator import coordinator_host
+from kbroker.groups.pure.coordinator import PartitionCoordinator
 from tests.harness.waits import until
 
 from ...group_server_support import GroupServer, MemoryTopic, serving

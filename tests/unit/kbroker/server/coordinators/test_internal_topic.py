@@ -8,10 +8,10 @@ from typing import Any
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import LeaderAndEpoch
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
-from kbroker.partitions.purgatory import Purgatory
-from kbroker.server.coordinators.internal_topic import InternalTopic
-from kbroker.server.replication.replica import Appended
+from duolog_runtime.disk.executor import InlineDisk
+from kbroker.coordinator.internal_topic import InternalTopic
+from kbroker.replication.pure.purgatory import Purgatory
+from kbroker.replication.replica import Appended
 
 
 class SlowReplicas:

@@ -5,9 +5,9 @@ from unittest import mock
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.partitions.partition import Tenure
-from kbroker.partitions.purgatory import Purgatory
-from kbroker.server.coordinators.share_partitions import MOVED, SharePartitions
+from kbroker.replication.pure.partition import Tenure
+from kbroker.replication.pure.purgatory import Purgatory
+from kbroker.shares.share_partitions import MOVED, SharePartitions
 
 
 def leader():

@@ -7,7 +7,7 @@ import pytest
 from duolog_cluster.sim import SimWorld
 from duolog_protocol.batches.markers import Marker
 from duolog_protocol.broker.group_messages import TopicPartitionName
-from kbroker.server.coordinators.transaction_markers import DELETED_ATTEMPTS, MarkerWriter
+from kbroker.transactions.transaction_markers import DELETED_ATTEMPTS, MarkerWriter
 
 
 @pytest.mark.parametrize(

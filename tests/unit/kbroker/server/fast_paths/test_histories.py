@@ -11,7 +11,7 @@ from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.broker.group_messages import OFFSET_COMMIT
 from duolog_protocol.compiled import is_compiled
 from duolog_protocol.kafka.layouts import KAFKA_APIS
-from kbroker.server.fast_paths import kafka_commit, kafka_fetch, kafka_produce
+from kbroker.apis.fast_paths import kafka_commit, kafka_fetch, kafka_produce
 from tests.harness import ROOT
 from tests.unit.protocol.kafka.oracle import Codec
 

@@ -11,8 +11,8 @@ from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
 from duolog_protocol.batches.compression import Codec as Compression
 from duolog_protocol.batches.records import BatchBuilder
-from kbroker.server import fast_paths
-from kbroker.server.network.fast_paths import FallBack
+from kbroker.apis import fast_paths
+from kbroker.network.fast_paths import FallBack
 from tests.unit.protocol.kafka.oracle import Codec as ExactCodec
 from tests.unit.protocol.kafka.oracle import covers
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from duolog_protocol.broker import broker_messages as kb
-from kbroker.controller.metadata_image import PartitionImage, TopicImage
+from kbroker.metadata.metadata_image import PartitionImage, TopicImage
 from tests.harness.waits import until
 
 from ..network.connections_support import LONG_MS, ask, broker_world, fetch, produce

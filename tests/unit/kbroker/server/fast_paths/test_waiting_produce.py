@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from kbroker.controller.metadata_image import PartitionImage, TopicImage
+from kbroker.metadata.metadata_image import PartitionImage, TopicImage
 from tests.harness.waits import until
 
 from ..network.connections_support import broker_world

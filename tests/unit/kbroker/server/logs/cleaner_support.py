@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from duolog_protocol.broker.broker_messages import ProducePartition
-from duolog_runtime.disk import InlineDisk
-from kbroker.server.logs.log_cleaner import LogCleaner
+from duolog_runtime.disk.executor import InlineDisk
+from kbroker.storage.manager.log_cleaner import LogCleaner
 from tests.unit.kbroker.server.replication.replica_support import ReplicaHost
 from tests.unit.kbroker.storage.compaction_support import keyed
 

@@ -5,10 +5,10 @@ import random
 from duolog_cluster.sim.disk import SimDisk
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import QuickDisk
+from duolog_runtime.disk.executor import QuickDisk
 from duolog_runtime.logs import RecordingLogger
-from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.logs.workers import JOURNAL
+from kbroker.metadata.topic_config import TopicConfig
+from kbroker.storage.manager.workers import JOURNAL
 from tests.harness.log_managers import log_manager
 from tests.sim.broker.disk_workers import DiskWorkers
 from tests.unit.kbroker.storage_support import append, batch

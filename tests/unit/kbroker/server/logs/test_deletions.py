@@ -4,8 +4,8 @@ from unittest import mock
 
 import pytest
 
-from duolog_runtime.steps import start_steps
-from kbroker.server.logs import log_manager
+from duolog_runtime.disk.steps import start_steps
+from kbroker.storage.manager import log_manager
 from kbroker.storage.removal import Reason
 from kbroker.storage.truncation import truncate
 from tests.unit.kbroker.server.replication.replication_support import Cluster

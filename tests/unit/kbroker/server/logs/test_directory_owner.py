@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError
-from duolog_runtime.files import RealFiles
-from kbroker.server.logs.directory_owner import checked_owner
+from duolog_runtime.disk.files import RealFiles
 from kbroker.storage.directory.identity import owner_of
 from kbroker.storage.directory.text_files import MetaProperties
+from kbroker.storage.manager.directory_owner import checked_owner
 
 from ..replication.replica_support import ReplicaHost
 

@@ -9,8 +9,8 @@ import pytest
 from duolog import TopicPartition
 from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, iter_headers
 from duolog_protocol.batches.markers import Marker, encode_marker
-from kbroker.groups.replay import Replay
-from kbroker.server.replication.replica import ACKS_ALL, Origin
+from kbroker.coordinator.pure.replay import Replay
+from kbroker.replication.replica import ACKS_ALL, Origin
 from tests.unit.kbroker.server.logs.cleaner_support import CleanedHost
 from tests.unit.kbroker.storage.compaction_support import keyed
 from tests.unit.kbroker.storage_support import content
@@ -23,7 +23,7 @@ MANY = 30
 
 @pytest.fixture
 def small_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("storage.compaction.compaction_plan", "server.logs.log_cleaner"):
+    for module in ("storage.compaction.compaction_plan", "storage.manager.log_cleaner"):
         monkeypatch.setattr(f"kbroker.{module}.EARLY_MIN_BYTES", 1000)
 
 

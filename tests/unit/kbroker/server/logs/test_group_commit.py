@@ -7,13 +7,13 @@ from unittest import mock
 import pytest
 
 from duolog_cluster.sim.disk import PowerLoss
-from duolog_runtime.file_pool import PooledFile
-from kbroker.server.logs import group_commit
+from duolog_runtime.disk.file_pool import PooledFile
 from kbroker.storage import truncation
 from kbroker.storage.directory import journal
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log import Log
 from kbroker.storage.maintenance import LogJob
+from kbroker.storage.manager import group_commit
 from kbroker.storage.removal import Reason
 from tests.sim.planted import Edit, mutant
 from tests.unit.kbroker.storage_support import append, batch, content

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_runtime.clocks import ManualClock
-from kbroker.server.logs.label_check import LabelCheck
-from kbroker.server.logs.log_cleaner import LogCleaner
 from kbroker.storage.maintenance import LogJob
+from kbroker.storage.manager.label_check import LabelCheck
+from kbroker.storage.manager.log_cleaner import LogCleaner
 from kbroker.storage.truncation import truncate
 from tests.unit.kbroker.storage.compaction_support import keyed
 from tests.unit.kbroker.storage_support import append

@@ -15,8 +15,8 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.broker_messages import ProducePartition
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LogOfflineError
-from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
 from kbroker.storage.compaction.compaction import Compaction
+from kbroker.storage.manager.log_manager import FAILED_SYNC_FILE
 from kbroker.storage.removal import Reason
 from tests.harness.waits import until
 from tests.unit.kbroker.server.logs.cleaner_support import CleanedHost

@@ -7,8 +7,8 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.errors import LogOfflineError, StorageError
-from duolog_runtime.file_pool import PooledFile
-from kbroker.server.logs.workers import SAMPLES_COUNT
+from duolog_runtime.disk.file_pool import PooledFile
+from kbroker.storage.manager.workers import SAMPLES_COUNT
 from tests.harness.waits import until
 
 from .directory_support import Directory

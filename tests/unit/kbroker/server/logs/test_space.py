@@ -8,9 +8,9 @@ import pytest
 from duolog_cluster.sim.disk import SimDisk
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.logs import RecordingLogger
-from kbroker.server.logs import log_manager
-from kbroker.server.logs.space import DiskSpace
 from kbroker.storage import recovery
+from kbroker.storage.manager import log_manager
+from kbroker.storage.manager.space import DiskSpace
 from tests.sim.planted import Edit, mutant
 
 from .directory_support import Directory

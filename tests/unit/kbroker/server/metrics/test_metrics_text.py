@@ -10,10 +10,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from duolog_protocol.broker.broker_messages import CreateTopicResponse, CreateTopicsResponse
-from duolog_runtime.http_server import HttpRequest, HttpResponse
+from duolog_runtime.daemon.http_server import HttpRequest, HttpResponse
+from duolog_runtime.daemon.metrics_http import Row, labels, text_of
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.metrics_http import Row, labels, text_of
-from kbroker.server.counters import WINDOW_MS, ApiCounters, Durations, quantile_us
+from kbroker.counters import WINDOW_MS, ApiCounters, Durations, quantile_us
 from kbroker.server.metrics import endpoint as metrics_http
 from kbroker.server.metrics.endpoint import MetricsEndpoint, histogram
 

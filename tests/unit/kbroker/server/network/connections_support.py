@@ -13,32 +13,32 @@ from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import broker_error
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.connection import ClientLink, connect
-from duolog_runtime.disk import DiskThread
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.executor import DiskThread
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import RecordingLogger
-from kbroker.config import BrokerConfig
-from kbroker.controller.metadata_image import (
+from duolog_runtime.net.connection import ClientLink, connect
+from kbroker.apis.controller_apis import ControllerApis
+from kbroker.apis.data_apis import DataApis
+from kbroker.apis.topic_apis import TopicApis
+from kbroker.controller.every_broker.topic_creation import TopicCreation
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     MetadataImage,
     PartitionImage,
     TopicImage,
 )
-from kbroker.partitions.fetch_session import FollowerFetchLimits
-from kbroker.partitions.purgatory import Purgatory
-from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.apis.controller_apis import ControllerApis
-from kbroker.server.apis.data_apis import DataApis
-from kbroker.server.apis.topic_apis import TopicApis
-from kbroker.server.control.every_broker.topic_creation import TopicCreation
-from kbroker.server.network.addresses import Addresses
-from kbroker.server.network.api_table import Apis
-from kbroker.server.network.connections import Connections
-from kbroker.server.network.limits import Limits
-from kbroker.server.replication.links import ReplicationLinks
-from kbroker.server.replication.replica_manager import ReplicaManager
-from kbroker.server.replication.replica_table import ReplicaTable
+from kbroker.metadata.topic_config import TopicConfig
+from kbroker.network.addresses import Addresses
+from kbroker.network.api_table import Apis
+from kbroker.network.connections import Connections
+from kbroker.network.limits import Limits
+from kbroker.replication.links import ReplicationLinks
+from kbroker.replication.pure.fetch_session import FollowerFetchLimits
+from kbroker.replication.pure.purgatory import Purgatory
+from kbroker.replication.replica_manager import ReplicaManager
+from kbroker.replication.replica_table import ReplicaTable
+from kbroker.settings.broker_config import BrokerConfig
 from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.unit.kbroker.server.replication.replica_support import encode

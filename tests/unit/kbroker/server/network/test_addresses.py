@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from kbroker.controller.listeners import NamedListener
-from kbroker.controller.metadata_image import EMPTY_IMAGE, BrokerInfo
-from kbroker.server.network.addresses import Addresses
-from kbroker.server.network.requests import Address
+from kbroker.metadata.listeners import NamedListener
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, BrokerInfo
+from kbroker.network.addresses import Addresses
+from kbroker.network.requests import Address
 
 
 @pytest.mark.parametrize(

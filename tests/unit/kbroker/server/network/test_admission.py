@@ -1,7 +1,7 @@
 """The limits on the work of one turn of the event loop, and on open writes."""
 
 from duolog_runtime.clocks import ManualClock
-from kbroker.server.network.admission import Admission, Flow
+from kbroker.network.admission import Admission, Flow
 
 
 class Turns:

@@ -8,7 +8,7 @@ import pytest
 from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.network.neighbours import SETUP_REQUESTS
+from kbroker.network.neighbours import SETUP_REQUESTS
 
 from .kafka_support import API_VERSIONS, FETCH, HELLO, fetch
 

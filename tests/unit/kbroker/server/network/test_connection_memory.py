@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from duolog_protocol.broker import broker_messages as kb
-from duolog_runtime.disk import InlineDisk
-from kbroker.server.network.response_memory import ResponseMemory
-from kbroker.server.replication.delayed import ColdReads, DelayedFetch
+from duolog_runtime.disk.executor import InlineDisk
+from kbroker.network.response_memory import ResponseMemory
+from kbroker.replication.delayed import ColdReads, DelayedFetch
 from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import ServedBroker, broker_world
 from tests.unit.kbroker.server.replication.replica_support import ReplicaHost, encode

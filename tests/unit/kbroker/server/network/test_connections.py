@@ -28,11 +28,11 @@ from duolog_protocol.errors import (
 from duolog_protocol.frames import encode_frame
 from duolog_protocol.preamble import PREAMBLE
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.connection import ClientLink
-from kbroker.controller.metadata_image import PartitionImage, TopicImage
-from kbroker.partitions.topic_config import documentation
-from kbroker.server.network.dialer import HELLO
-from kbroker.server.replication.delayed import MAX_WAIT_MS
+from duolog_runtime.net.connection import ClientLink
+from kbroker.metadata.metadata_image import PartitionImage, TopicImage
+from kbroker.metadata.topic_config import documentation
+from kbroker.network.dialer import HELLO
+from kbroker.replication.delayed import MAX_WAIT_MS
 from kbroker.storage.log_types import LogSlice
 from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import ServedBroker, ask, broker_world
@@ -522,7 +522,7 @@ async def test_a_produce_that_cannot_be_synced_in_time_may_be_stored_and_says_so
     monkeypatch.setattr(world.logs.syncs, "sync_soon", lambda *_arguments: None)
     client = await world.client()
     await create(client)
-    monkeypatch.setattr("kbroker.server.replication.delayed.SYNC_WAIT_MS", 1)
+    monkeypatch.setattr("kbroker.replication.delayed.SYNC_WAIT_MS", 1)
     late = produce(b"a")._replace(timeout_ms=1)
     response = await ask(client, kb.PRODUCE, late)
     assert response.partitions[0].error_code == KafkaErrorCode.REQUEST_TIMED_OUT

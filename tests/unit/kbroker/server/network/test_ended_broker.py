@@ -5,8 +5,8 @@ import inspect
 from unittest.mock import Mock
 
 from duolog_runtime.logs import RecordingLogger
-from kbroker.server.network.connections import Connections
-from kbroker.server.network.limits import Limits
+from kbroker.network.connections import Connections
+from kbroker.network.limits import Limits
 
 
 async def test_its_connection_and_its_handler_are_closed():

@@ -11,7 +11,7 @@ from duolog_protocol.broker.share_messages import SHARE_ACKNOWLEDGE
 from duolog_protocol.broker.transaction_messages import TXN_OFFSET_COMMIT
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.codec import KafkaCodec
-from kbroker.server.network.admission import FIRST_WINDOW
+from kbroker.network.admission import FIRST_WINDOW
 from tests.harness.waits import until
 from tests.unit.protocol.kafka.oracle import Codec
 

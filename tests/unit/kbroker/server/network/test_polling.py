@@ -2,7 +2,7 @@
 
 import pytest
 
-from kbroker.server.network.polling import CLOSE_NS, POLL_NS, STREAK_COUNT, Polling
+from kbroker.network.polling import CLOSE_NS, POLL_NS, STREAK_COUNT, Polling
 
 
 class Loop:

@@ -10,11 +10,12 @@ from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import FetchPartition, FetchRequest, ProducePartition
 from duolog_protocol.errors import StorageError
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.executor import InlineDisk
+from duolog_runtime.disk.files import RealFiles
 from duolog_runtime.logs import RecordingLogger
-from kbroker.controller.features import SUPPORTED
-from kbroker.controller.metadata_image import (
+from kbroker.apis.data_apis import DataApis
+from kbroker.metadata.features import SUPPORTED
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     DeletionOrder,
@@ -22,11 +23,10 @@ from kbroker.controller.metadata_image import (
     PartitionImage,
     TopicImage,
 )
-from kbroker.partitions.purgatory import Purgatory
-from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.apis.data_apis import DataApis
-from kbroker.server.replication.replica import Appended
-from kbroker.server.replication.replica_manager import ReplicaManager
+from kbroker.metadata.topic_config import TopicConfig
+from kbroker.replication.pure.purgatory import Purgatory
+from kbroker.replication.replica import Appended
+from kbroker.replication.replica_manager import ReplicaManager
 from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 

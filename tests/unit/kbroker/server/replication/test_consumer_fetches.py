@@ -6,8 +6,8 @@ import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
-from kbroker.server.network.response_memory import ResponseMemory
-from kbroker.server.replication.delayed import ColdReads, DelayedFetch
+from kbroker.network.response_memory import ResponseMemory
+from kbroker.replication.delayed import ColdReads, DelayedFetch
 from kbroker.storage.log_types import LogSlice
 
 from .replica_support import PARTITIONS, TOPIC_ID, Broker, encode, image, request

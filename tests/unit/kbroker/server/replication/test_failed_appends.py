@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_runtime.files import RealFile
+from duolog_runtime.disk.files import RealFile
 
 from .replica_support import ReplicaHost, encode
 

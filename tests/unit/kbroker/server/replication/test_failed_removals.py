@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_runtime.files import RealFiles
+from duolog_runtime.disk.files import RealFiles
 from tests.harness import lifecycles
 
 from .replica_support import DELETED, NO_TOPICS, ReplicaHost, image

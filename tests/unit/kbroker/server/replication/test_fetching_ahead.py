@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_protocol.errors import BrokerError
-from kbroker.controller.liveness import TIMEOUT_TICKS
-from kbroker.partitions.fetch_session import DEFAULT_LIMITS, MAX_AHEAD_MS
-from kbroker.server.logs.workers import SAMPLES_COUNT
-from kbroker.server.replication.answer_applier import MAX_AHEAD_BYTES
-from kbroker.server.replication.replication_progress import ReplicationProgress
+from kbroker.controller.pure.liveness import TIMEOUT_TICKS
+from kbroker.replication.answer_applier import MAX_AHEAD_BYTES
+from kbroker.replication.pure.fetch_session import DEFAULT_LIMITS, MAX_AHEAD_MS
+from kbroker.replication.replication_progress import ReplicationProgress
+from kbroker.storage.manager.workers import SAMPLES_COUNT
 
 from .replication_support import KEY, Cluster, Context
 

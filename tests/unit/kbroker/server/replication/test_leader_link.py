@@ -4,7 +4,7 @@ import pytest
 
 from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
-from kbroker.server.replication.leader_link import ANSWER_MS
+from kbroker.replication.leader_link import ANSWER_MS
 
 
 @pytest.mark.slow

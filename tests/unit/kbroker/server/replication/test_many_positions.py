@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.broker.broker_messages import ProducePartition, ProduceRequest
-from kbroker.partitions import fetch_session
+from kbroker.replication.pure import fetch_session
 
 from .replica_support import encode
 from .replication_support import Cluster, Context

@@ -10,7 +10,7 @@ import pytest
 from duolog_protocol.broker.broker_messages import FetchPartition
 from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.errors import DiskFullError
-from kbroker.controller.metadata_image import PartitionImage
+from kbroker.metadata.metadata_image import PartitionImage
 
 from .replica_support import TOPIC_ID, ReplicaHost, image
 from .replication_support import KEY, Cluster

@@ -3,7 +3,7 @@
 import pytest
 
 from duolog_protocol.broker import repair_messages as m
-from kbroker.server.replication.purge_offsets import PurgeOffsets
+from kbroker.replication.purge_offsets import PurgeOffsets
 
 from .replica_support import TOPIC_ID
 from .replication_support import KEY, Cluster, Context

@@ -3,8 +3,8 @@
 import pytest
 
 from duolog_protocol.errors import CorruptRecordError
-from kbroker.controller.lifecycle import BrokerLifecycle, BrokerStage
-from kbroker.partitions.replica_health import Health, LogDefect
+from kbroker.controller.pure.lifecycle import BrokerLifecycle, BrokerStage
+from kbroker.replication.pure.replica_health import Health, LogDefect
 
 from .replication_support import KEY, Cluster
 

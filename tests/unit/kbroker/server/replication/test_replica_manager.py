@@ -17,11 +17,11 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DataDirectoryError, StorageError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
-from duolog_runtime.files import RealFile, RealFiles
-from duolog_runtime.steps import run_now
-from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage, PartitionImage
-from kbroker.server.logs import log_manager
+from duolog_runtime.disk.executor import InlineDisk
+from duolog_runtime.disk.files import RealFile, RealFiles
+from duolog_runtime.disk.steps import run_now
+from kbroker.metadata.metadata_image import EMPTY_IMAGE, MetadataImage, PartitionImage
+from kbroker.storage.manager import log_manager
 from tests.harness import lifecycles
 
 from .replica_support import DELETED, TOPIC_ID, ReplicaHost, encode, image

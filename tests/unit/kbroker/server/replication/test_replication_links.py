@@ -12,14 +12,14 @@ import pytest
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.errors import BrokerNotAvailableError
 from duolog_protocol.types import TopicPartition
-from kbroker.controller.metadata_image import (
+from kbroker.metadata.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
     MetadataImage,
     PartitionImage,
     TopicImage,
 )
-from kbroker.server.replication.links import ReplicationLinks
+from kbroker.replication.links import ReplicationLinks
 from tests.harness.waits import until
 
 from ..network.connections_support import LONG_MS, ServedBroker, ask, broker_world

@@ -4,7 +4,7 @@ import pytest
 
 from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
-from kbroker.server.network.connections import _Link
+from kbroker.network.connections import _Link
 from tests.harness.thin_links import thin_out
 
 VALUE = bytes(900_000)

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.types import TopicPartition
-from kbroker.controller.features import NO_FEATURES
-from kbroker.controller.metadata_image import DeletionOrder, PartitionImage
-from kbroker.partitions.replica_health import LogDefect
+from kbroker.metadata.features import NO_FEATURES
+from kbroker.metadata.metadata_image import DeletionOrder, PartitionImage
+from kbroker.replication.pure.replica_health import LogDefect
 from kbroker.storage.repair.comparison import missing_records
 from kbroker.storage.repair.set_aside import Cause, Copy
 
@@ -254,7 +254,7 @@ async def test_records_saved_by_a_repair_are_kept_if_the_log_is_truncated_during
     shutil.copytree(f"{world.directory}/t-0", f"{world.directory}/t-0.1-damaged")
     world.logs.set_aside.load()
     with monkeypatch.context() as patch:
-        name = "kbroker.server.replication.repair.set_aside_upkeep.missing_records"
+        name = "kbroker.replication.repair.set_aside_upkeep.missing_records"
         patch.setattr(name, compare_and_truncate)
         world.replicas.set_aside.check()
     assert left(world) == ["log", "damaged"]

@@ -1,1 +1,0 @@
-"""Authentication and authorization without I/O: principals, SASL exchanges, ACLs and quotas."""

@@ -1,0 +1,4 @@
+"""Principals, SASL exchanges, ACLs and quotas.
+
+It does no I/O, and imports only other pure code.
+"""

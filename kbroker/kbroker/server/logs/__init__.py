@@ -1,1 +1,0 @@
-"""The log directory: syncs, retention and the schedule of compactions."""

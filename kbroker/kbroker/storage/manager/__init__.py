@@ -1,0 +1,1 @@
+"""Runs the log directory: syncs, retention, disk space and the schedule of compactions."""

@@ -1,0 +1,4 @@
+"""Transactional ids, the states of their transactions, and their stored records.
+
+It does no I/O, and imports only other pure code.
+"""

@@ -1,1 +1,0 @@
-"""The protocol between the servers of an ensemble."""

@@ -1,0 +1,103 @@
+"""Runs a task that alternates between the event loop and blocking calls on a disk thread.
+
+The task is a generator. Its own code runs in the event loop, so it may change any state without a
+lock. It passes each blocking call to the function `blocking`, which has it run on the thread for
+disk operations, and the generator resumes with the result. Unlike a coroutine, it needs no asyncio
+task and starts at once. A caller that may block can run the same generator in its own thread with
+the function `run_now`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, TypeVar
+
+from .executor import DiskClosedError, DiskExecutor, DiskQueueFullError, run_on_disk
+
+T = TypeVar("T")
+Steps = Generator[Callable[[], Any], Any, T]
+
+
+def blocking(work: Callable[[], T]) -> Steps[T]:
+    """Return the result of a blocking call, or raise its error: `yield from blocking(call)`."""
+    result: T = yield work
+    return result
+
+
+def guarded(steps: Steps[T], may_continue: Callable[[], bool]) -> Steps[T | None]:
+    """Run the steps while `may_continue` returns true, else return None.
+
+    The error of a blocking call always reaches the steps.
+    """
+    try:
+        work = next(steps) if may_continue() else None
+        while work is not None:
+            try:
+                outcome = yield work
+            except Exception as error:  # raised again where the steps have made the call
+                work = steps.throw(error)
+            else:
+                work = steps.send(outcome) if may_continue() else None
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    finally:
+        steps.close()
+    return None
+
+
+def run_now(steps: Steps[T]) -> T:
+    """Run all steps in this thread, and return their result."""
+    try:
+        work = next(steps)
+        while True:
+            try:
+                outcome = work()
+            except Exception as error:  # raised again where the steps have made the call
+                work = steps.throw(error)
+            else:
+                work = steps.send(outcome)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+async def run_steps(steps: Steps[T], disk: DiskExecutor) -> T:
+    """Run the steps in this task, with their blocking calls on `disk`, and return their result."""
+    try:
+        work = next(steps)
+        while True:
+            try:
+                outcome = await run_on_disk(disk, work)
+            except Exception as error:  # raised again where the steps have made the call
+                work = steps.throw(error)
+            else:
+                work = steps.send(outcome)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+def start_steps(steps: Steps[None], disk: DiskExecutor) -> None:
+    """Run the steps up to their first blocking call, and the others as `disk` completes the calls.
+
+    The steps must handle their errors. Closing the generator or the executor ends them.
+    """
+    _resume(steps, disk, None, None)
+
+
+def _resume(
+    steps: Steps[None], disk: DiskExecutor, result: object, error: BaseException | None
+) -> None:
+    if isinstance(error, DiskClosedError) or getattr(steps, "gi_frame", None) is None:
+        steps.close()
+        return
+    try:
+        work = steps.send(result) if error is None else steps.throw(error)
+    except StopIteration:
+        return
+    try:
+        disk.submit(work, partial(_resume, steps, disk))
+    except (DiskClosedError, DiskQueueFullError) as refusal:
+        _resume(steps, disk, None, refusal)
