@@ -25,25 +25,27 @@ import pytest
 
 UNIT = "tests/unit/kbroker"
 FEEDING = [
-    f"{UNIT}/server/replication/test_unassigned_logs.py",
-    f"{UNIT}/server/replication/test_failed_removals.py",
+    f"{UNIT}/replication/test_unassigned_logs.py",
+    f"{UNIT}/replication/test_failed_removals.py",
 ]
 TESTS = {
-    "duolog.consumer.pure.progress": ["tests/unit/client/core/test_progress.py"],
-    "duolog.consumer.pure.backlog": ["tests/unit/client/core/test_job_queue.py"],
-    "duolog.consumer.pure.job_queue": ["tests/unit/client/core/test_job_queue.py"],
-    "kbroker.controller.pure.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
+    "duolog.consumer.pure.progress": ["tests/unit/client/consumer/test_progress.py"],
+    "duolog.consumer.pure.backlog": ["tests/unit/client/consumer/test_job_queue.py"],
+    "duolog.consumer.pure.job_queue": ["tests/unit/client/consumer/test_job_queue.py"],
+    "kbroker.controller.pure.deletion_orders": [f"{UNIT}/controller/pure/test_deletion_orders.py"],
     "kbroker.storage.repair.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
     "kbroker.storage.repair.patching": [f"{UNIT}/storage/test_patching.py"],
-    "kbroker.controller.pure.cleanup_rules": [f"{UNIT}/controller/test_cleanup_rules.py"],
-    "kbroker.replication.pure.purge_rules": [f"{UNIT}/partitions/test_purge_rules.py"],
-    "kbroker.replication.pure.truncation_rules": [f"{UNIT}/partitions/test_truncation_rules.py"],
-    "kbroker.replication.pure.divergence": [f"{UNIT}/partitions/test_divergence.py"],
-    "kbroker.controller.pure.leader_election": [f"{UNIT}/controller/test_leader_election.py"],
+    "kbroker.controller.pure.cleanup_rules": [f"{UNIT}/controller/pure/test_cleanup_rules.py"],
+    "kbroker.replication.pure.purge_rules": [f"{UNIT}/replication/pure/test_purge_rules.py"],
+    "kbroker.replication.pure.truncation_rules": [
+        f"{UNIT}/replication/pure/test_truncation_rules.py"
+    ],
+    "kbroker.replication.pure.divergence": [f"{UNIT}/replication/pure/test_divergence.py"],
+    "kbroker.controller.pure.leader_election": [f"{UNIT}/controller/pure/test_leader_election.py"],
     "kbroker.storage.repair.lost_offsets": [f"{UNIT}/storage/test_lost_offsets.py"],
     "duolog_cluster.operations.rebuild_plan": ["tests/unit/cluster/test_plan_rebuild.py"],
-    "kbroker.storage.directory.identity": [f"{UNIT}/server/logs/test_directory_owner.py"],
-    "kbroker.storage.manager.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],
+    "kbroker.storage.directory.identity": [f"{UNIT}/storage/manager/test_directory_owner.py"],
+    "kbroker.storage.manager.directory_owner": [f"{UNIT}/storage/manager/test_directory_owner.py"],
     "kbroker.replication.unassigned_logs": FEEDING,
     "kbroker.replication.repair.set_aside_upkeep": FEEDING,
     "kbroker.replication.replica_roles": FEEDING,

@@ -38,7 +38,7 @@ from tests.harness.clusters import BrokerCluster
 from tests.harness.ensembles import Ensemble, Zkserver
 from tests.harness.servers import free_places
 from tests.harness.waits import pause
-from tests.unit.kbroker.server.network.kafka_support import FETCH, PRODUCE, fetch, produce
+from tests.unit.kbroker.network.kafka_support import FETCH, PRODUCE, fetch, produce
 from zkserver.server.snapshot_taker import MAX_SLICE_BYTES
 from zkserver.tree.datatree import Node
 from zkserver.tree.snapshot import Snapshot

@@ -9,7 +9,7 @@ from typing import Any
 
 from duolog import Consumer, TopicPartition
 from duolog_cluster.testing.cluster import Cluster
-from tests.unit.kbroker.server.network.kafka_support import Client
+from tests.unit.kbroker.network.kafka_support import Client
 from tests.unit.protocol.kafka.oracle import Codec
 
 

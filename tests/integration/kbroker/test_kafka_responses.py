@@ -11,7 +11,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.admin_messages import ConfigSource
 from duolog_protocol.error_codes import KafkaErrorCode
-from tests.unit.kbroker.server.network.kafka_support import Client, produce
+from tests.unit.kbroker.network.kafka_support import Client, produce
 from tests.unit.protocol.kafka.oracle import Codec
 
 from .support import connection, create

@@ -4,8 +4,8 @@ import pytest
 
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.error_codes import KafkaErrorCode
-from tests.unit.kbroker.server.network.kafka_support import API_VERSIONS, produce
-from tests.unit.kbroker.server.replication.replica_support import encode
+from tests.unit.kbroker.network.kafka_support import API_VERSIONS, produce
+from tests.unit.kbroker.replication.replica_support import encode
 from tests.unit.protocol.kafka.oracle import Codec
 
 from .support import connection

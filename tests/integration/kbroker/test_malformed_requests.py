@@ -18,7 +18,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.network.limited_log import MAX_LINES
 from tests.harness.waits import until
-from tests.unit.kbroker.server.network.kafka_support import (
+from tests.unit.kbroker.network.kafka_support import (
     API_VERSIONS,
     FETCH,
     HELLO,

@@ -14,7 +14,7 @@ from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.error_codes import KafkaErrorCode
 from tests.sim.cluster.transaction_wire import Fate
 from tests.unit.client.sim_support import simulated
-from tests.unit.kbroker.server.network.kafka_support import fetch, produce, values
+from tests.unit.kbroker.network.kafka_support import fetch, produce, values
 from tests.unit.protocol.kafka.oracle import Codec as Api
 
 from .support import connection, create

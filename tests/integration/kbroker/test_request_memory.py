@@ -11,7 +11,7 @@ from duolog_cluster.testing.cluster import Cluster
 from kbroker.apis import produce_validator
 from kbroker.network import debtors, request_memory
 from tests.harness.waits import until, wait
-from tests.unit.kbroker.server.network.kafka_support import (
+from tests.unit.kbroker.network.kafka_support import (
     API_VERSIONS,
     FETCH,
     HELLO,

@@ -13,7 +13,7 @@ from kbroker.groups.pure.committed_offsets import CommittedOffsets
 from kbroker.groups.pure.history import GroupHistory
 from kbroker.network.refusals import RecentRequests
 
-from .access.support import acl, ask, new_topics, secured
+from .security.support import acl, ask, new_topics, secured
 
 
 def test_floods_of_refusals_are_bounded_and_expire():

@@ -19,8 +19,8 @@ from kbroker.replication.pure.replica_health import LogDefect
 from kbroker.replication.purge_offsets import PurgeOffsets
 from kbroker.server.cleanup import Cleanup
 
-from .replication.replica_support import NO_TOPICS, TOPIC_ID, ReplicaHost, image
-from .replication.replication_support import KEY, Cluster
+from ..replication.replica_support import NO_TOPICS, TOPIC_ID, ReplicaHost, image
+from ..replication.replication_support import KEY, Cluster
 
 pytestmark = pytest.mark.one_loop
 DAY_MS = 86_400_000
