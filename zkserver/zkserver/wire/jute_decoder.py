@@ -8,7 +8,7 @@ body. The lines below give this layout, with a comment after each `;`.
     header  = xid type                ; i32, i32: the client's request number, operation code
 
 Splitting the stream and decoding the requests happen in one pass, because a second pass is too
-expensive at half a million requests a second. Hand-written code decodes the common requests; the
+expensive for pipelined reads. Hand-written code decodes the common requests; the
 functions of the module `jute_requests` decode all others. Both give equal values, which a test
 compares.
 

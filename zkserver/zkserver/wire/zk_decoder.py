@@ -4,7 +4,7 @@ The input is a stream of frames with one request each (see the modules `frames` 
 first eight bytes of the connection, which identify the protocol, are already removed.
 
 Splitting the stream and decoding the requests happen in one pass, because a second pass is too
-expensive at half a million requests a second. Hand-written code decodes GetData, Exists,
+expensive for pipelined reads. Hand-written code decodes GetData, Exists,
 GetChildren and SetData in their usual encodings, with the module `zk_forms`. The module `zk_runs`
 decodes several consecutive requests of the same layout at once. The general decoder, which follows
 the schema of each message, decodes all other requests. All three ways give equal values, which a
