@@ -85,8 +85,15 @@ XIDS: Final = {
 
 WRITES: Final = frozenset(
     {
-        *("create", "create2", "create_container", "create_ttl", "delete", "set_data"),
-        *("set_acl", "multi", "close"),
+        "create",
+        "create2",
+        "create_container",
+        "create_ttl",
+        "delete",
+        "set_data",
+        "set_acl",
+        "multi",
+        "close",
     }
 )
 """Operations whose reply carries a new zxid."""

@@ -52,13 +52,20 @@ TESTS = {
 }
 FUNCTIONS = {
     "duolog_cluster.operations.rebuild_plan": {
-        *("plan_rebuild", "_by_broker", "_chosen_topics", "_rebuilt", "_best"),
+        "plan_rebuild",
+        "_by_broker",
+        "_chosen_topics",
+        "_rebuilt",
+        "_best",
     },
     "kbroker.storage.repair.lost_offsets": {"proven_end"},
     "kbroker.storage.repair.patching": {"refusal_to_patch"},
     "kbroker.replication.replica_roles": {"_release", "_taken_away", "_close"},
     "kbroker.replication.repair.set_aside_upkeep": {
-        *("_reason_to_delete", "_retention_ms", "_replica_of", "_served"),
+        "_reason_to_delete",
+        "_retention_ms",
+        "_replica_of",
+        "_served",
     },
 }
 """The functions to change, if these are not all of a module."""

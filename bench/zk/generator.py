@@ -60,9 +60,18 @@ def run_plan(
         file.flush()
         command: list[str] = [
             str(program),
-            *("--plan", file.name, "--port", str(port)),
-            *("--outstanding", str(outstanding), "--seconds", str(seconds)),
-            *("--warmup", str(warmup_s), "--patience", str(patience_s)),
+            "--plan",
+            file.name,
+            "--port",
+            str(port),
+            "--outstanding",
+            str(outstanding),
+            "--seconds",
+            str(seconds),
+            "--warmup",
+            str(warmup_s),
+            "--patience",
+            str(patience_s),
         ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:

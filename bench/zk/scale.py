@@ -38,9 +38,17 @@ OUTSTANDING: Final = 512
 IDLE_S: Final = 5
 WATCH_ROUNDS: Final = 10
 FLAGS: Final = (
-    *("--max-connections-per-address", "0", "--max-connections", "0"),
-    *("--max-unknown-connections", "1024", "--http-port", "0"),
-    *("--admin-snapshot", "--admin-snapshot-interval-ms", "0"),
+    "--max-connections-per-address",
+    "0",
+    "--max-connections",
+    "0",
+    "--max-unknown-connections",
+    "1024",
+    "--http-port",
+    "0",
+    "--admin-snapshot",
+    "--admin-snapshot-interval-ms",
+    "0",
 )
 Server = Daemon | ApacheZooKeeper
 Start = Callable[[Path], Server]

@@ -23,8 +23,11 @@ from duolog_runtime.settings.properties import read_java_properties
 from duolog_runtime.settings.text_files import read_small_text
 
 _LITERAL: Final = (
-    *("sasl.username", "sasl.password"),
-    *("ssl.ca.location", "ssl.certificate.location", "ssl.key.location"),
+    "sasl.username",
+    "sasl.password",
+    "ssl.ca.location",
+    "ssl.certificate.location",
+    "ssl.key.location",
 )
 """Settings of librdkafka, whose files have no escapes and no continued lines."""
 _SYNONYMS: Final = {

@@ -13,8 +13,14 @@ from typing import Final
 from duolog_protocol.errors import Error
 
 _MODULES: Final = (
-    *("aiohttp", "fastavro", "jsonschema", "regress", "grpc_tools"),
-    *("google", "google.protobuf", "google.type"),
+    "aiohttp",
+    "fastavro",
+    "jsonschema",
+    "regress",
+    "grpc_tools",
+    "google",
+    "google.protobuf",
+    "google.type",
 )
 
 

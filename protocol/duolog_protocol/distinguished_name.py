@@ -37,8 +37,18 @@ _KEYWORDS: Final = {
     "0.9.2342.19200300.100.1.25": "DC",
 }
 _KNOWN_KEYWORDS: Final = frozenset(_KEYWORDS.values()) | {
-    *("S", "T", "IP", "DNQ", "DNQUALIFIER", "SURNAME", "GIVENNAME", "INITIALS", "GENERATION"),
-    *("EMAIL", "EMAILADDRESS", "SERIALNUMBER"),
+    "S",
+    "T",
+    "IP",
+    "DNQ",
+    "DNQUALIFIER",
+    "SURNAME",
+    "GIVENNAME",
+    "INITIALS",
+    "GENERATION",
+    "EMAIL",
+    "EMAILADDRESS",
+    "SERIALNUMBER",
 }
 _ESCAPED: Final = re.compile(r'[,=+<>#;"\\]')
 _OBJECT_ID: Final = re.compile(r"(?:OID\.)?0*(?:[01]\.0*[0-3]?[0-9]|2\.[0-9]+)(?:\.[0-9]+)*")

@@ -33,8 +33,15 @@ from .zk_records import Call, Heard, History, Logged
 
 WATCHING: Final = frozenset(
     {
-        *("exists", "get_data", "get_children", "get_children2", "add_watch"),
-        *("remove_watches", "check_watches", "set_watches", "set_watches2"),
+        "exists",
+        "get_data",
+        "get_children",
+        "get_children2",
+        "add_watch",
+        "remove_watches",
+        "check_watches",
+        "set_watches",
+        "set_watches2",
     }
 )
 WITHOUT_ANSWER: Final = frozenset({"ping", "sync", "add_watch", "set_watches", "set_watches2"})

@@ -74,7 +74,8 @@ class Node:
         return Stat(
             self.czxid,
             self.mzxid,
-            *(0, 0),
+            0,
+            0,
             self.version,
             2 * self.creates - count,
             self.aversion,

@@ -74,9 +74,18 @@ class Check:
         """Return the arguments of Docker that run `duolog` in the network of the pods."""
         login = ["--env=DUOLOG_COMMAND_CONFIG=credentials/client.properties"] * as_admin
         return [
-            *("run", "--rm", "-i", "--user=0", f"--network={NETWORK}", f"--label={NETWORK}"),
-            *(f"--volume={self.directory}:/work:ro", "--workdir=/work", *login),
-            *(IMAGE, "duolog", *words.split()),
+            "run",
+            "--rm",
+            "-i",
+            "--user=0",
+            f"--network={NETWORK}",
+            f"--label={NETWORK}",
+            f"--volume={self.directory}:/work:ro",
+            "--workdir=/work",
+            *login,
+            IMAGE,
+            "duolog",
+            *words.split(),
         ]
 
     def duolog(self, words: str) -> str:

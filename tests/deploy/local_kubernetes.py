@@ -217,12 +217,17 @@ class Nodes:
         (container,), user = spec["containers"], spec["securityContext"]
         service = f"{spec['subdomain']}.{metadata['namespace']}.svc.cluster.local"
         words = [
-            *(f"--network={NETWORK}", f"--label={NETWORK}", f"--hostname={spec['hostname']}"),
-            *(f"--network-alias={service}", f"--network-alias={spec['hostname']}.{service}"),
-            *(f"--user={user['runAsUser']}:{user['runAsGroup']}", f"--group-add={user['fsGroup']}"),
+            f"--network={NETWORK}",
+            f"--label={NETWORK}",
+            f"--hostname={spec['hostname']}",
+            f"--network-alias={service}",
+            f"--network-alias={spec['hostname']}.{service}",
+            f"--user={user['runAsUser']}:{user['runAsGroup']}",
+            f"--group-add={user['fsGroup']}",
             f"--workdir={container['workingDir']}",
             f"--read-only={container['securityContext']['readOnlyRootFilesystem']}",
-            *("--cap-drop=ALL", "--security-opt=no-new-privileges"),  # the restricted level
+            "--cap-drop=ALL",
+            "--security-opt=no-new-privileges",  # the restricted level
         ]
         fields = {f"metadata.labels['{key}']": text for key, text in metadata["labels"].items()}
         fields["metadata.name"] = metadata["name"]

@@ -53,14 +53,22 @@ PARTITIONS: Final = 2
 RECORDS, TABLE = "records", "table"
 KEPT_HISTORIES: Final = 20
 ARGUMENTS: Final = (
-    *("--log-cleaner-backoff-ms", "50"),
-    *("--log-cleaner-min-cleanable-ratio", "0.01"),
-    *("--log-flush-offset-checkpoint-interval-ms", "100"),
-    *("--log-retention-check-interval-ms", "100"),
-    *("--log-segment-bytes", "65536"),
-    *("--log-segment-delete-delay-ms", "100"),
-    *("--offsets-topic-num-partitions", "3"),
-    *("--offsets-topic-segment-bytes", "8192"),
+    "--log-cleaner-backoff-ms",
+    "50",
+    "--log-cleaner-min-cleanable-ratio",
+    "0.01",
+    "--log-flush-offset-checkpoint-interval-ms",
+    "100",
+    "--log-retention-check-interval-ms",
+    "100",
+    "--log-segment-bytes",
+    "65536",
+    "--log-segment-delete-delay-ms",
+    "100",
+    "--offsets-topic-num-partitions",
+    "3",
+    "--offsets-topic-segment-bytes",
+    "8192",
 )
 TABLE_SETTINGS: Final = {
     "cleanup.policy": "compact",
@@ -252,7 +260,11 @@ class BrokerChaos:
             end, stored = await read_log(self._consumer, RECORDS, number, state.end)
             history.logs.append(
                 LogRead(
-                    *(f"{RECORDS}-{number}", state.end, end, sent, stored),
+                    f"{RECORDS}-{number}",
+                    state.end,
+                    end,
+                    sent,
+                    stored,
                     dict(state.last_numbers),
                 )
             )
@@ -282,7 +294,9 @@ class BrokerChaos:
         for number, state in self._partitions.items():
             history.deliveries.append(
                 Delivery(
-                    *(group.name, f"{RECORDS}-{number}", committed[number]),
+                    group.name,
+                    f"{RECORDS}-{number}",
+                    committed[number],
                     frozenset(state.offsets),
                     frozenset(group.delivered[number]),
                 )

@@ -99,21 +99,31 @@ IDLE_GROUP: Final = "idle"
 """A group that commits only before the faults, so that each new coordinator must load it."""
 IDLE_PARTITION: Final = TopicPartition(TOPICS[0], 0)
 FLAGS: Final = (
-    *("--min-insync-replicas", "2"),
-    *("--offsets-topic-num-partitions", str(PARTITIONS)),
-    *("--log-segment-bytes", "32768"),
-    *("--log-flush-offset-checkpoint-interval-ms", "2000"),
-    *("--group-min-session-timeout-ms", str(SESSION_MS)),
+    "--min-insync-replicas",
+    "2",
+    "--offsets-topic-num-partitions",
+    str(PARTITIONS),
+    "--log-segment-bytes",
+    "32768",
+    "--log-flush-offset-checkpoint-interval-ms",
+    "2000",
+    "--group-min-session-timeout-ms",
+    str(SESSION_MS),
     *OWNER_FLAGS,
     *SHARE_FLAGS,
     # The longer faults must exceed these timeouts.
-    *("--broker-session-timeout-ms", "1500"),
-    *("--replica-lag-time-max-ms", "2000"),
-    *("--zookeeper-session-timeout-ms", "4000"),
+    "--broker-session-timeout-ms",
+    "1500",
+    "--replica-lag-time-max-ms",
+    "2000",
+    "--zookeeper-session-timeout-ms",
+    "4000",
 )
 SECURE_FLAGS: Final = (
-    *("--listener-security-protocol-map", "CLIENTS:SASL_SSL,BROKERS:SASL_SSL"),
-    *("--connections-max-reauth-ms", "5000"),
+    "--listener-security-protocol-map",
+    "CLIENTS:SASL_SSL,BROKERS:SASL_SSL",
+    "--connections-max-reauth-ms",
+    "5000",
 )
 EVENTS: Final = re.compile(
     r'"(controller_elected|leaders_elected|isr_changed|replica_truncated|session_expired'

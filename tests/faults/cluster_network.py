@@ -100,7 +100,10 @@ def listener_flags(place: Place) -> list[str]:
     """Return the flags with which other brokers reach a broker through its proxy."""
     both = f"CLIENTS://127.0.0.1:{place.client_port},BROKERS://127.0.0.1"
     return [
-        *("--listeners", f"{both}:{place.peer_port}"),
-        *("--advertised-listeners", f"{both}:{place.election_port}"),
-        *("--inter-broker-listener-name", "BROKERS"),
+        "--listeners",
+        f"{both}:{place.peer_port}",
+        "--advertised-listeners",
+        f"{both}:{place.election_port}",
+        "--inter-broker-listener-name",
+        "BROKERS",
     ]

@@ -19,11 +19,21 @@ class Combined(Kbroker):
     def command_line(self) -> list[str]:
         member = self._member
         return [
-            *("env", f"ZKSERVER_DATA={member.log_directory}", f"ZKSERVER_PORT={member.port}"),
-            *(f"ZKSERVER_SERVER_ID={member.server_id}", f"ZKSERVER_ENSEMBLE_ID={ENSEMBLE_ID}"),
+            "env",
+            f"ZKSERVER_DATA={member.log_directory}",
+            f"ZKSERVER_PORT={member.port}",
+            f"ZKSERVER_SERVER_ID={member.server_id}",
+            f"ZKSERVER_ENSEMBLE_ID={ENSEMBLE_ID}",
             f"ZKSERVER_SERVERS={zkserver_members(member.seen)}",
-            *(self.python, "-m", "duolog_cluster", "server", "--data", str(self.log_directory)),
-            *("--broker-id", str(self.server_id), *self.flags),
+            self.python,
+            "-m",
+            "duolog_cluster",
+            "server",
+            "--data",
+            str(self.log_directory),
+            "--broker-id",
+            str(self.server_id),
+            *self.flags,
         ]
 
     def start(self) -> Combined:

@@ -23,8 +23,10 @@ from .cluster_clients import REQUEST_MS
 SESSION_MS: Final = 20_000
 MEMBERS: Final = 3
 FLAGS: Final = (
-    *("--group-consumer-heartbeat-interval-ms", "300"),
-    *("--group-consumer-session-timeout-ms", str(SESSION_MS)),
+    "--group-consumer-heartbeat-interval-ms",
+    "300",
+    "--group-consumer-session-timeout-ms",
+    str(SESSION_MS),
 )
 
 

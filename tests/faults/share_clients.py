@@ -20,10 +20,14 @@ DELIVERY_LIMIT: Final = 8
 LOST_DELIVERIES: Final = DELIVERY_LIMIT // 2
 """Deliveries of one record whose responses the faults may destroy."""
 FLAGS: Final = (
-    *("--group-share-delivery-count-limit", str(DELIVERY_LIMIT)),
-    *("--group-share-heartbeat-interval-ms", "500"),
-    *("--group-share-record-lock-duration-ms", "2000"),
-    *("--group-share-session-timeout-ms", "3000"),
+    "--group-share-delivery-count-limit",
+    str(DELIVERY_LIMIT),
+    "--group-share-heartbeat-interval-ms",
+    "500",
+    "--group-share-record-lock-duration-ms",
+    "2000",
+    "--group-share-session-timeout-ms",
+    "3000",
 )
 
 

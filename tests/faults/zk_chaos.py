@@ -188,11 +188,14 @@ def maker_of(kind: str, plan: Plan) -> Maker:
             classpath=f"{zookeeper_jars(VERSION)}/*",
             settings=APACHE_SETTINGS | timing | {"preAllocSize": 1024},
             flags=(
-                *("-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"),
+                "-Xmx256m",
+                "-XX:+UseSerialGC",
+                "-XX:TieredStopAtLevel=1",
                 f"-Djute.maxbuffer={MAX_BUFFER}",
                 "-Dzookeeper.extendedTypesEnabled=true",
                 # Prevent snapshots to learners, which would leave gaps in their logs.
-                *("-Dzookeeper.snapshotSizeFactor=1000000", "-Dzookeeper.commitLogCount=100000"),
+                "-Dzookeeper.snapshotSizeFactor=1000000",
+                "-Dzookeeper.commitLogCount=100000",
             ),
         )
 

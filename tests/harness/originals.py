@@ -21,7 +21,11 @@ from .processes import StartError, lines_of
 from .servers import Server, Settings, free_places
 
 KAFKA_HEAP: Final = [
-    *("-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
+    "-Xms1G",
+    "-Xmx1G",
+    "-server",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
     "-XX:InitiatingHeapOccupancyPercent=35",
 ]
 """Flags from Kafka's own start script."""
@@ -32,7 +36,8 @@ ZOOKEEPER_JAR: Final = Path("/usr/share/java/zookeeper.jar")
 """The jar of the Debian package. Its manifest names most of the jars that it needs."""
 CLIENT_CLASS_PATH: Final = ":".join(
     [
-        *("/etc/zookeeper/conf", str(ZOOKEEPER_JAR)),
+        "/etc/zookeeper/conf",
+        str(ZOOKEEPER_JAR),
         *(str(ZOOKEEPER_JAR.with_name(f"netty-{x}.jar")) for x in ("codec", "resolver")),  # for TLS
     ]
 )

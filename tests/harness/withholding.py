@@ -21,10 +21,21 @@ ALWAYS = ("cluster health", "cluster describe", "top --once", "topic list")
 """Commands that succeed with any broker that gives its metadata."""
 COMMANDS = (
     *ALWAYS,
-    *("topic describe orders", "group list", "group describe billing", "cluster settings"),
-    *("group reset-offsets billing --to-earliest", "topic delete-records orders --all"),
-    *("transaction list", "transaction describe -t orders", "consume orders -e", "cluster balance"),
-    *("reassign list", "aside list", "acl list", "user list", "quota list"),
+    "topic describe orders",
+    "group list",
+    "group describe billing",
+    "cluster settings",
+    "group reset-offsets billing --to-earliest",
+    "topic delete-records orders --all",
+    "transaction list",
+    "transaction describe -t orders",
+    "consume orders -e",
+    "cluster balance",
+    "reassign list",
+    "aside list",
+    "acl list",
+    "user list",
+    "quota list",
 )
 PAGES = {
     **dict.fromkeys(("overview", "topics", "groups", "transactions", "users", "acls"), ({},)),

@@ -80,8 +80,14 @@ MUST_REACH = {
     "strangers": {"history set aside", "imported", "restored", "states compared", "wiped"},
     "listed": {"crash", "joint", "final", "last change", "start refused"},
     "served-five": {
-        *("crash", "cut", "final", "joint", "pause"),
-        *("newer messages", "snapshot came", "upgrade"),
+        "crash",
+        "cut",
+        "final",
+        "joint",
+        "pause",
+        "newer messages",
+        "snapshot came",
+        "upgrade",
     },
     "served": {
         "attached",

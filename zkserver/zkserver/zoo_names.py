@@ -75,11 +75,23 @@ ADVISED: Final = {
 """Setting in a message -> its spelling in a `zoo.cfg`, or its flag if that file has none."""
 COMBINED: Final = frozenset(
     {
-        *("4lwcommandswhitelist", "adminenableserver", "autopurgesnapretaincount"),
-        *("connectionthrottlefillcount", "connectionthrottlefilltime", "enforceauthenabled"),
-        *("enforceauthschemes", "initlimit", "metricsproviderclassname", "readonlymodeenabled"),
-        *("skipacl", "standaloneenabled", "synclimit", "znodecontainermaxperminute"),
-        *("datadirautocreate", "dbautocreate", "snapsizelimitinkb"),
+        "4lwcommandswhitelist",
+        "adminenableserver",
+        "autopurgesnapretaincount",
+        "connectionthrottlefillcount",
+        "connectionthrottlefilltime",
+        "enforceauthenabled",
+        "enforceauthschemes",
+        "initlimit",
+        "metricsproviderclassname",
+        "readonlymodeenabled",
+        "skipacl",
+        "standaloneenabled",
+        "synclimit",
+        "znodecontainermaxperminute",
+        "datadirautocreate",
+        "dbautocreate",
+        "snapsizelimitinkb",
     }
 )
 """Settings whose effect depends on others."""

@@ -39,8 +39,15 @@ from .calls import Caller
 
 REMOVED: Final = "removed by an administrator"
 _STATES: Final = (
-    *("Stable", "Empty", "PreparingRebalance", "CompletingRebalance"),
-    *("Assigning", "Reconciling", "Dead", "NotReady", "Unknown"),
+    "Stable",
+    "Empty",
+    "PreparingRebalance",
+    "CompletingRebalance",
+    "Assigning",
+    "Reconciling",
+    "Dead",
+    "NotReady",
+    "Unknown",
 )
 
 

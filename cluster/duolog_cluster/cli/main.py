@@ -83,8 +83,19 @@ _GUESSES: Final = {
 }
 """Words that people try, and the commands that they mean."""
 _WITH_SUBCOMMANDS: Final = (
-    *("fault", "cluster", "topic", "group", "schema", "reassign", "aside", "transaction"),
-    *("user", "acl", "quota", "zk", "profile"),
+    "fault",
+    "cluster",
+    "topic",
+    "group",
+    "schema",
+    "reassign",
+    "aside",
+    "transaction",
+    "user",
+    "acl",
+    "quota",
+    "zk",
+    "profile",
 )
 _PURPOSE: Final = "Run Kafka- and ZooKeeper-compatible servers, and work with their data."
 _EXAMPLE: Final = """\

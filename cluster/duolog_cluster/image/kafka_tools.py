@@ -31,9 +31,14 @@ from .scripts.arguments import ScriptParser
 from .scripts.zookeeper import run_shell
 
 SCRIPTS: Final = (
-    *("kafka-topics", "kafka-console-producer", "kafka-console-consumer"),
-    *("kafka-consumer-groups", "kafka-configs"),
-    *("kafka-cluster", "kafka-features", "kafka-metadata-quorum"),
+    "kafka-topics",
+    "kafka-console-producer",
+    "kafka-console-consumer",
+    "kafka-consumer-groups",
+    "kafka-configs",
+    "kafka-cluster",
+    "kafka-features",
+    "kafka-metadata-quorum",
 )
 SHELLS: Final = ("zkCli", "zookeeper-shell")
 WAIT_S: Final = 60.0

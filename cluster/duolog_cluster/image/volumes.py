@@ -26,11 +26,19 @@ _APACHE: Final = ("/tmp/kafka-logs", "/tmp/kraft-combined-logs")
 _WURSTMEISTER: Final = "/opt/zookeeper-3.4.13/data"
 KNOWN: Final = {
     "kbroker": (
-        *("/var/lib/kafka/data", "/var/lib/kafka", "/bitnami/kafka/data", "/bitnami/kafka"),
-        *("/bitnami", "/kafka", *_APACHE),
+        "/var/lib/kafka/data",
+        "/var/lib/kafka",
+        "/bitnami/kafka/data",
+        "/bitnami/kafka",
+        "/bitnami",
+        "/kafka",
+        *_APACHE,
     ),
     "zkserver": (
-        *("/var/lib/zookeeper/data", "/var/lib/zookeeper", "/bitnami/zookeeper", "/bitnami"),
+        "/var/lib/zookeeper/data",
+        "/var/lib/zookeeper",
+        "/bitnami/zookeeper",
+        "/bitnami",
         _WURSTMEISTER,
     ),
 }

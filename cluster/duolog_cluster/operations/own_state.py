@@ -37,11 +37,26 @@ OWN_TOPICS: Final = {
 }
 """What is lost with the records of each."""
 OWN_ZNODES: Final = (
-    *("admin/delete_topics", "brokers", "cluster/id", "controller", "controller_epoch", "feature"),
-    *("config/brokers", "config/changes", "config/clients", "config/groups", "config/ips"),
-    *("config/topics", "config/users", "isr_change_notification", "kafka-acl"),
-    *("kafka-acl-changes", "kafka-acl-extended", "kafka-acl-extended-changes"),
-    *("latest_producer_id_block", "log_dir_event_notification"),
+    "admin/delete_topics",
+    "brokers",
+    "cluster/id",
+    "controller",
+    "controller_epoch",
+    "feature",
+    "config/brokers",
+    "config/changes",
+    "config/clients",
+    "config/groups",
+    "config/ips",
+    "config/topics",
+    "config/users",
+    "isr_change_notification",
+    "kafka-acl",
+    "kafka-acl-changes",
+    "kafka-acl-extended",
+    "kafka-acl-extended-changes",
+    "latest_producer_id_block",
+    "log_dir_event_notification",
 )
 """The brokers' subtrees. Other programs may have znodes beside them, such as `/config/shop`."""
 OWN_PARENTS: Final = frozenset(name.partition("/")[0] for name in OWN_ZNODES if "/" in name)

@@ -86,8 +86,16 @@ class Link:
     """One end of a connection. Links are compared by identity."""
 
     __slots__ = (
-        *("_network", "_other", "address", "endpoint"),
-        *("incoming", "is_broken", "is_caller", "is_known", "is_open", "token"),
+        "_network",
+        "_other",
+        "address",
+        "endpoint",
+        "incoming",
+        "is_broken",
+        "is_caller",
+        "is_known",
+        "is_open",
+        "token",
     )
 
     def __init__(self, network: Network, address: int, endpoint: Endpoint) -> None:

@@ -795,8 +795,17 @@ DESCRIBE_REBALANCE: Final = DeclaredApi(
 GROUP_APIS: Final[dict[int, AnyApi]] = {
     api.key: api
     for api in (
-        *(OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP),
-        *(SYNC_GROUP, DESCRIBE_GROUPS, LIST_GROUPS, DELETE_GROUPS, OFFSET_DELETE),
+        OFFSET_COMMIT,
+        OFFSET_FETCH,
+        FIND_COORDINATOR,
+        JOIN_GROUP,
+        HEARTBEAT,
+        LEAVE_GROUP,
+        SYNC_GROUP,
+        DESCRIBE_GROUPS,
+        LIST_GROUPS,
+        DELETE_GROUPS,
+        OFFSET_DELETE,
         DESCRIBE_REBALANCE,
     )
 }

@@ -104,10 +104,26 @@ SECTIONS: Final = {
 
 NAMES: Final = tuple(each.name for section in SECTIONS.values() for each in section)
 QUICK: Final = (
-    *("produce-gzip", "produce-zstd", "idempotent-producer", "headers", "tombstones", "seek"),
-    *("offsets-for-times", "group-rebalance", "cooperative-rebalance", "manual-commit"),
-    *("create-topic", "create-partitions", "alter-configs", "delete-records", "describe-group"),
-    *("alter-group-offsets", "delete-group", "message-too-large", "unknown-member"),
-    *("transaction-abort", "transaction-offsets"),
+    "produce-gzip",
+    "produce-zstd",
+    "idempotent-producer",
+    "headers",
+    "tombstones",
+    "seek",
+    "offsets-for-times",
+    "group-rebalance",
+    "cooperative-rebalance",
+    "manual-commit",
+    "create-topic",
+    "create-partitions",
+    "alter-configs",
+    "delete-records",
+    "describe-group",
+    "alter-group-offsets",
+    "delete-group",
+    "message-too-large",
+    "unknown-member",
+    "transaction-abort",
+    "transaction-offsets",
 )
 """A part that takes a few seconds for each client."""

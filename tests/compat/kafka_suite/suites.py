@@ -90,9 +90,18 @@ class Suite(NamedTuple):
         """Return the program that runs the tests, with its files in `out`."""
         path = self.class_path if is_apache else f"{self.folder}/patched:{self.class_path}"
         command = [
-            *(*JVM, "-Xms256m", "-Xmx1200m", "-XX:-UsePerfData", "-Xverify:none"),
-            *(f"-Djava.io.tmpdir={out}/tmp", "-Djava.net.preferIPv4Stack=true"),
-            *(f"-javaagent:{self.agent}", "-cp", path, "standin.Run", out / "logs"),
+            *JVM,
+            "-Xms256m",
+            "-Xmx1200m",
+            "-XX:-UsePerfData",
+            "-Xverify:none",
+            f"-Djava.io.tmpdir={out}/tmp",
+            "-Djava.net.preferIPv4Stack=true",
+            f"-javaagent:{self.agent}",
+            "-cp",
+            path,
+            "standin.Run",
+            out / "logs",
         ]
         return Jvm(f"{__package__}.launcher", command, methods_at_once=25)
 

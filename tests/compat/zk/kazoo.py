@@ -93,12 +93,29 @@ class Runs:
         outcomes = self._directory / f"outcomes-{self._count}"
         outcomes.touch()
         command = [
-            *(str(self._python), "-m", "pytest", "-p", "tests.compat.zk.kazoo_plugin"),
-            *("-c", str(self._directory / "pytest.ini"), "--rootdir", str(self._directory)),
-            *("-q", "--tb=short", "--disable-warnings", "--timeout", str(TEST_SECONDS)),
-            *("--server", self._server, "--servers", str(self._servers)),
-            *("--outcomes", str(outcomes)),
-            *("--pyargs", "kazoo.tests", *arguments),
+            str(self._python),
+            "-m",
+            "pytest",
+            "-p",
+            "tests.compat.zk.kazoo_plugin",
+            "-c",
+            str(self._directory / "pytest.ini"),
+            "--rootdir",
+            str(self._directory),
+            "-q",
+            "--tb=short",
+            "--disable-warnings",
+            "--timeout",
+            str(TEST_SECONDS),
+            "--server",
+            self._server,
+            "--servers",
+            str(self._servers),
+            "--outcomes",
+            str(outcomes),
+            "--pyargs",
+            "kazoo.tests",
+            *arguments,
         ]
         if names is not None:
             only = self._directory / f"only-{self._count}"

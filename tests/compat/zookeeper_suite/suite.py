@@ -50,10 +50,16 @@ class Suite(NamedTuple):
             "standin.apache": str(is_apache).lower(),
         }
         command = [
-            *(*JVM, "-ea", "-Xmx512m", "-XX:-UsePerfData", "-Xverify:none"),
+            *JVM,
+            "-ea",
+            "-Xmx512m",
+            "-XX:-UsePerfData",
+            "-Xverify:none",
             *(f"-D{name}={value}" for name, value in properties.items()),
-            *("-cp", path if is_apache else f"{self.folder}/patched:{path}"),
-            *("standin.Run", out / "logs"),
+            "-cp",
+            path if is_apache else f"{self.folder}/patched:{path}",
+            "standin.Run",
+            out / "logs",
         ]
         return Jvm(f"{__package__}.launcher", command, methods_at_once=12)
 

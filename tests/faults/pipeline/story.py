@@ -36,15 +36,23 @@ INPUTS_AT_ONCE: Final = 5
 PROGRESS_SECONDS: Final = 60
 """Maximum time for the recovery from a fault."""
 BROKER_ARGUMENTS: Final = (
-    *("--group-min-session-timeout-ms", str(SESSION_TIMEOUT_MS)),
-    *("--offsets-topic-num-partitions", "3"),
-    *("--transaction-state-log-num-partitions", "3"),
+    "--group-min-session-timeout-ms",
+    str(SESSION_TIMEOUT_MS),
+    "--offsets-topic-num-partitions",
+    "3",
+    "--transaction-state-log-num-partitions",
+    "3",
     # With small segments, transactions span segments, and the internal topics are compacted.
-    *("--log-segment-bytes", "65536"),
-    *("--offsets-topic-segment-bytes", "32768"),
-    *("--transaction-state-log-segment-bytes", "32768"),
-    *("--log-cleaner-backoff-ms", "1000"),
-    *("--log-flush-offset-checkpoint-interval-ms", "2000"),
+    "--log-segment-bytes",
+    "65536",
+    "--offsets-topic-segment-bytes",
+    "32768",
+    "--transaction-state-log-segment-bytes",
+    "32768",
+    "--log-cleaner-backoff-ms",
+    "1000",
+    "--log-flush-offset-checkpoint-interval-ms",
+    "2000",
 )
 
 

@@ -106,9 +106,7 @@ async def test_lines_are_produced_and_consumed(duolog: Shell, tmp_path: Path) ->
     done = await duolog.try_("produce", "t", str(first), str(second), "-p", "1", "-a", "1")
     assert (done.code, done.errors) == (0, "4 records acknowledged\n")
     for codec in ("gzip", "snappy", "lz4", "zstd"):
-        done = await duolog.try_(
-            *("produce", "t", "-q", "-p", "1", "-C", codec), given=codec.encode()
-        )
+        done = await duolog.try_("produce", "t", "-q", "-p", "1", "-C", codec, given=codec.encode())
         assert (done.code, done.errors) == (0, "")
     printed = await duolog("consume", "t", "-e", "-p", "1", "-f", r"%o:%s\n")
     values = ["a", "", "b", "no newline at the end", "gzip", "snappy", "lz4", "zstd"]

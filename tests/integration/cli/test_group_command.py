@@ -177,7 +177,7 @@ def test_wrong_durations_are_refused(value: str) -> None:
 async def test_topics_are_altered(duolog: Shell) -> None:
     await duolog("topic", "create", "a", "b", "-c", "retention.ms=5000")
     altered = await duolog.try_(
-        *("topic", "alter", "a", "b", "-p", "3", "-c", "segment.ms=7000", "-d", "retention.ms")
+        "topic", "alter", "a", "b", "-p", "3", "-c", "segment.ms=7000", "-d", "retention.ms"
     )
     assert (altered.code, altered.out) == (0, "altered a\naltered b\n")
     assert altered.errors.count("auto.offset.reset=earliest") == 1

@@ -49,7 +49,12 @@ async def test_the_screen_is_refreshed_while_a_broker_restarts(duolog: Shell) ->
     loop = asyncio.get_running_loop()
     loop.add_reader(master, lambda: shown.extend(os.read(master, 65_536)))
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "duolog_cluster", "top", "-i", "0.2"),
+        sys.executable,
+        "-m",
+        "duolog_cluster",
+        "top",
+        "-i",
+        "0.2",
         stdin=slave,
         stdout=slave,
         stderr=slave,
@@ -87,7 +92,7 @@ async def test_q_ends_the_screen_and_restores_the_terminal(duolog: Shell) -> Non
     loop.add_reader(master, lambda: shown.extend(os.read(master, 65_536)))
     code = "import os, runpy; os.login_tty(0); runpy.run_module('duolog_cluster', None, '__main__')"
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-c", code, "top"), stdin=slave, env={**os.environ, "TERM": "xterm"}
+        sys.executable, "-c", code, "top", stdin=slave, env={**os.environ, "TERM": "xterm"}
     )
     try:
         await until(lambda: b"controller" in shown)

@@ -18,9 +18,26 @@ DEPLOY = ROOT / "deploy"
 RECORDED = {"duolog:consumergroup_lag:sum", "duolog:share_lag:sum"}
 FROM_PROMETHEUS = {"up"}
 WORDS = {
-    *("and", "by", "clamp_min", "changes", "count", "deriv", "group_left", "group_right"),
-    *("histogram_quantile", "increase", "max", "min", "on", "rate", "sum", "time", "unless"),
-    *("last_over_time", "or", "topk"),
+    "and",
+    "by",
+    "clamp_min",
+    "changes",
+    "count",
+    "deriv",
+    "group_left",
+    "group_right",
+    "histogram_quantile",
+    "increase",
+    "max",
+    "min",
+    "on",
+    "rate",
+    "sum",
+    "time",
+    "unless",
+    "last_over_time",
+    "or",
+    "topk",
 }
 
 

@@ -89,6 +89,10 @@ def test_texts_stay_literal() -> None:
 def test_docstrings_keep_their_lists_and_examples() -> None:
     text = "Do it:\n\n    f(1)\n\nModes:\n- one,\n  long\n- two\n\nArgs:\n    a: first\n        too"
     assert prose(text, "python").split("\n\n") == [
-        *("Do it:", "```python\nf(1)\n```", "Modes:", "- one, long\n- two"),
-        *("Arguments:", "- `a`: first too"),
+        "Do it:",
+        "```python\nf(1)\n```",
+        "Modes:",
+        "- one, long\n- two",
+        "Arguments:",
+        "- `a`: first too",
     ]

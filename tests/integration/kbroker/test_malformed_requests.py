@@ -100,7 +100,9 @@ def false_lengths(key: int, version: int, random: Random) -> list[bytes]:
     honest.request(1, "me", body)
     return [
         FalseLength(
-            *(key, version, random.randrange(honest.count)),
+            key,
+            version,
+            random.randrange(honest.count),
             random.choice((-(1 << 31), -2, 30_000, (1 << 31) - 1)),
         ).request(1, "me", body)
         for _ in range(LENGTHS if honest.count else 0)

@@ -60,7 +60,9 @@ FRAME_FLAWS = {
     "no batch": lambda data: b"",
 }
 FLAWS = [
-    *("linked lz4 blocks", "not compressed", "gap in offsets"),
+    "linked lz4 blocks",
+    "not compressed",
+    "gap in offsets",
     *HEADER_FLAWS,
     *RECORD_FLAWS,
     *FRAME_FLAWS,

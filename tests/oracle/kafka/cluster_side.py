@@ -19,13 +19,27 @@ from .wire import Link
 
 OFFSETS, TRANSACTIONS = "__consumer_offsets", "__transaction_state"
 GROUP_APIS = {
-    *("JoinGroup", "SyncGroup", "Heartbeat", "LeaveGroup", "DescribeGroups", "ListGroups"),
-    *("DeleteGroups", "OffsetCommit", "OffsetFetch", "OffsetDelete", "TxnOffsetCommit"),
-    *("ConsumerGroupHeartbeat", "ConsumerGroupDescribe"),
+    "JoinGroup",
+    "SyncGroup",
+    "Heartbeat",
+    "LeaveGroup",
+    "DescribeGroups",
+    "ListGroups",
+    "DeleteGroups",
+    "OffsetCommit",
+    "OffsetFetch",
+    "OffsetDelete",
+    "TxnOffsetCommit",
+    "ConsumerGroupHeartbeat",
+    "ConsumerGroupDescribe",
 }
 TRANSACTION_APIS = {
-    *("InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"),
-    *("DescribeTransactions", "ListTransactions"),
+    "InitProducerId",
+    "AddPartitionsToTxn",
+    "AddOffsetsToTxn",
+    "EndTxn",
+    "DescribeTransactions",
+    "ListTransactions",
 }
 INTERNAL_TOPICS = dict.fromkeys(GROUP_APIS, OFFSETS) | dict.fromkeys(TRANSACTION_APIS, TRANSACTIONS)
 """The topic whose leader serves an API. Each has one partition."""

@@ -49,8 +49,17 @@ OLD_APIS = {each.name for key, each in KAFKA_APIS.items() if key <= 66} - {"Upda
 LENGTHS = {"records": 600, "groups": 500, "transactions": 500, "topics": 200, "shares": 300}
 """Number of steps by subject; 100 for other subjects."""
 SUBJECTS = [
-    *("story", "records", "groups", "transactions", "topics", "settings"),
-    *("story", "records", "groups", "transactions", "security"),
+    "story",
+    "records",
+    "groups",
+    "transactions",
+    "topics",
+    "settings",
+    "story",
+    "records",
+    "groups",
+    "transactions",
+    "security",
 ]
 SUBJECTS += sorted(WEIGHTS.keys() - set(SUBJECTS))
 OUTAGE = "outage"

@@ -30,8 +30,15 @@ from .wire import Link, request_of
 ANSWER_SECONDS = 90
 UNTIL_SECONDS = 20
 CHANGES_METADATA = {
-    *("CreateTopics", "DeleteTopics", "CreatePartitions", "AlterConfigs", "CreateAcls"),
-    *("IncrementalAlterConfigs", "DeleteAcls", "AlterClientQuotas", "AlterUserScramCredentials"),
+    "CreateTopics",
+    "DeleteTopics",
+    "CreatePartitions",
+    "AlterConfigs",
+    "CreateAcls",
+    "IncrementalAlterConfigs",
+    "DeleteAcls",
+    "AlterClientQuotas",
+    "AlterUserScramCredentials",
 }
 MOVES_REPLICAS = {"AlterPartitionReassignments", "ElectLeaders", "UnregisterBroker"}
 MAY_WAIT = {"JoinGroup", "SyncGroup"}

@@ -12,8 +12,18 @@ from tests.harness.originals import QUICK_JAVA, ApacheZooKeeper, released_kafka
 WITH_ZOOKEEPER = ("2.8.2", "3.0.2", "3.1.2", "3.2.3")
 """KRaft became ready for production in 3.3 (KIP-833)."""
 WITH_KRAFT = (
-    *("3.3.2", "3.4.1", "3.5.2", "3.6.2", "3.7.2", "3.8.1", "3.9.1"),
-    *("4.0.0", "4.1.1", "4.2.0", "4.3.1", "4.4.0"),
+    "3.3.2",
+    "3.4.1",
+    "3.5.2",
+    "3.6.2",
+    "3.7.2",
+    "3.8.1",
+    "3.9.1",
+    "4.0.0",
+    "4.1.1",
+    "4.2.0",
+    "4.3.1",
+    "4.4.0",
 )
 VERSIONS = {each.rpartition(".")[0]: each for each in (*WITH_ZOOKEEPER, *WITH_KRAFT)}
 SMALL = {

@@ -56,10 +56,37 @@ NAMES: Final = ("a", "b", "c", "é", "日本 語", "~")
 TOP: Final = tuple(f"/{name}" for name in NAMES[:4])
 QUOTA_ROOT: Final = "/a"
 STRANGE_PATHS: Final[tuple[Any, ...]] = (
-    *("a", "/a/", "//", "/a//b", "/a/./b", "/a/..", "/.", "/a/.hidden", "/a/..b", "/a b"),
-    *("/\0", "/a\x01", "/\x7f", "/a\x9f", "/\ue000", "/\uf8ff", "/\uf900", "/\uffef", "/\ufff0"),
-    *("/\U0001f600", b"/\xed\xa0\x80", b"/\xff", b"/a\xc3", None, "/zookeeper", "/zookeeper/a"),
-    *("/zookeeper/config", "/zookeeper/quota", "/" + "x" * 300, "/A\u0301", "/\u200b"),
+    "a",
+    "/a/",
+    "//",
+    "/a//b",
+    "/a/./b",
+    "/a/..",
+    "/.",
+    "/a/.hidden",
+    "/a/..b",
+    "/a b",
+    "/\0",
+    "/a\x01",
+    "/\x7f",
+    "/a\x9f",
+    "/\ue000",
+    "/\uf8ff",
+    "/\uf900",
+    "/\uffef",
+    "/\ufff0",
+    "/\U0001f600",
+    b"/\xed\xa0\x80",
+    b"/\xff",
+    b"/a\xc3",
+    None,
+    "/zookeeper",
+    "/zookeeper/a",
+    "/zookeeper/config",
+    "/zookeeper/quota",
+    "/" + "x" * 300,
+    "/A\u0301",
+    "/\u200b",
 )
 VERSIONS: Final = (-1, -1, -1, -1, 0, 0, 1, 1, 2, 3, 7, -2, 2**31 - 1, -(2**31))
 FLAGS: Final = (0, 0, 0, 0, 1, 1, 2, 2, 3, 4)
@@ -70,9 +97,19 @@ ALICE: Final = "alice:secret"
 BOB: Final = "bob:x:y"
 CREDENTIALS: Final = (ALICE, ALICE, BOB)
 STRANGE_AUTH: Final = (
-    *(("digest", b"nocolon"), ("digest", b""), ("digest", b":"), ("ip", b""), ("ip", b"1.2.3.4")),
-    *(("world", b"anyone"), ("auth", b""), ("nonsense", b"a:b"), ("", b"a:b"), ("super", b"a")),
-    *(("digest", b"a:b:c"), ("digest", "é:ü".encode()), ("DIGEST", b"a:b")),
+    ("digest", b"nocolon"),
+    ("digest", b""),
+    ("digest", b":"),
+    ("ip", b""),
+    ("ip", b"1.2.3.4"),
+    ("world", b"anyone"),
+    ("auth", b""),
+    ("nonsense", b"a:b"),
+    ("", b"a:b"),
+    ("super", b"a"),
+    ("digest", b"a:b:c"),
+    ("digest", "é:ü".encode()),
+    ("DIGEST", b"a:b"),
 )
 ACLS: Final[tuple[Any, ...]] = (
     (Acl(1, "world", "anyone"),),
@@ -166,7 +203,11 @@ def can_exist(path: Any) -> bool:
 
 
 _FORBIDDEN: Final = (
-    *((0, 0x1F), (0x7F, 0x9F), (0xD800, 0xF8FF), (0xFFF0, 0xFFFF), (0x10000, 0x10FFFF)),
+    (0, 0x1F),
+    (0x7F, 0x9F),
+    (0xD800, 0xF8FF),
+    (0xFFF0, 0xFFFF),
+    (0x10000, 0x10FFFF),
 )
 
 

@@ -73,8 +73,13 @@ class ShareWorld(RequestWorld):
             },
         )
         kinds: list[Any] = [
-            *[Fate.DELAYED, Fate.RESPONSE_LOST, self._kill_broker, self._lose_power],
-            *[self._lose_power, self._kill_worker, self._pause_worker],
+            Fate.DELAYED,
+            Fate.RESPONSE_LOST,
+            self._kill_broker,
+            self._lose_power,
+            self._lose_power,
+            self._kill_worker,
+            self._pause_worker,
             *[self._pause_broker, self._expel_broker] * (self._size - 1),
         ]
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 3))

@@ -143,7 +143,10 @@ class TransactionWorld(RequestWorld):
         """Start of each pipeline's first attempt after its last commit."""
         kinds: list[Any] = [
             *[Fate.DELAYED, Fate.RESPONSE_LOST, self._kill_broker, self._lose_power] * 2,
-            *[self._kill_worker, self._pause_worker, self._add_member, self._stop_broker],
+            self._kill_worker,
+            self._pause_worker,
+            self._add_member,
+            self._stop_broker,
             *[self._pause_broker, self._stall] * brokers,
         ]
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 4))

@@ -113,8 +113,15 @@ class ClusterWorld:
             member.machine.disk.faults.cache_miss_rate = rng.choice([0.0, 0.5])
         kinds = [
             *[self._kill, self._lose_power, self._stall, self._cut] * 2,
-            *[self._replace_disk, self._blackout, self._stop, self._pause, self._expire_session],
-            *[self._fail_zkserver, self._elect, self._create_again, self._delete_records],
+            self._replace_disk,
+            self._blackout,
+            self._stop,
+            self._pause,
+            self._expire_session,
+            self._fail_zkserver,
+            self._elect,
+            self._create_again,
+            self._delete_records,
             *[self._reassign] * 2,
         ]
         kinds = self._with_lying_disks(kinds)

@@ -200,8 +200,16 @@ class Member:
         self.is_synced = False
         protocols = (gm.JoinGroupProtocol("range", b"\0\0\0\0\0\1\0\7" + TOPIC.encode()),)
         request = gm.JoinGroupRequest(
-            *(self.group.group_id, self.session_ms, REBALANCE_MS),
-            *(self.member_id, self.instance_id, "consumer", protocols, None, True, True),
+            self.group.group_id,
+            self.session_ms,
+            REBALANCE_MS,
+            self.member_id,
+            self.instance_id,
+            "consumer",
+            protocols,
+            None,
+            True,
+            True,
         )
         self.send(gm.JOIN_GROUP, request, self._on_joined)
 
@@ -231,8 +239,13 @@ class Member:
 
     def _sync(self, assignments: tuple[gm.SyncGroupAssignment, ...]) -> None:
         request = gm.SyncGroupRequest(
-            *(self.group.group_id, self.generation_id, self.member_id, self.instance_id),
-            *("consumer", "range", assignments),
+            self.group.group_id,
+            self.generation_id,
+            self.member_id,
+            self.instance_id,
+            "consumer",
+            "range",
+            assignments,
         )
         self.send(gm.SYNC_GROUP, request, self._on_synced, self._observe_assignment)
 
@@ -288,7 +301,11 @@ class Member:
         newest = group.newest_generation
         group.sent[number].add(offset)
         request = gm.OffsetCommitRequest(
-            *(group.group_id, self.generation_id, self.member_id, self.instance_id, -1),
+            group.group_id,
+            self.generation_id,
+            self.member_id,
+            self.instance_id,
+            -1,
             (gm.OffsetCommitPartition(TOPIC, number, offset, -1, None),),
         )
 

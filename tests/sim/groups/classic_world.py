@@ -193,7 +193,11 @@ class GroupWorld(BrokerLives):
         self.life += 1
         control: Any = _Control(self._image_for_clients())
         topic = _RecordedTopic(
-            *(self.replicas, control, control, self.purgatory, self.work),
+            self.replicas,
+            control,
+            control,
+            self.purgatory,
+            self.work,
             arm_timer=lambda: None,
             clock=self.clock,
             new_partitions=len(self.journals),

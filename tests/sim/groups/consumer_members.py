@@ -126,8 +126,15 @@ class ClassicProcess(Process):
                 formats.Subscription(self.names, None, owned)
             )
             join = gm.JoinGroupRequest(
-                *(GROUP, SESSION_MS, 10**7, *member, "consumer"),
-                *((gm.JoinGroupProtocol("p", subscription),), None, True, False),
+                GROUP,
+                SESSION_MS,
+                10**7,
+                *member,
+                "consumer",
+                (gm.JoinGroupProtocol("p", subscription),),
+                None,
+                True,
+                False,
             )
             world.coordinator.join(join, CLIENT, world.reply_to(self, self._on_joined))
 

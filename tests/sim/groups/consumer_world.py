@@ -98,7 +98,9 @@ class ConsumerGroupWorld:
     def _start_coordinator(self) -> None:
         self._timers = Timers(self.clock, lambda: None)
         self.coordinator = PartitionCoordinator(
-            *(SETTINGS, self._timers, self.clock),
+            SETTINGS,
+            self._timers,
+            self.clock,
             new_uuid=self._new_name,
             log=self,
             on_decided=lambda: None,

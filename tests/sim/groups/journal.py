@@ -147,7 +147,11 @@ class Journal:
                 members = {each.member_id: each.assignment for each in found.members}
                 state = "Stable" if members else "Empty"
                 generations[key.group_id] = (
-                    *(state, found.generation_id, found.protocol_name, found.leader, members),
+                    state,
+                    found.generation_id,
+                    found.protocol_name,
+                    found.leader,
+                    members,
                 )
         return {
             group_id: (

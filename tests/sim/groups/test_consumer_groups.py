@@ -6,9 +6,16 @@ from tests.sim.mutants import MUTANTS, find
 from tests.sim.runner import run_seeds
 
 MUST_REACH = {
-    *("append NOT_ENOUGH_REPLICAS", "append REQUEST_TIMED_OUT", "response lost", "lease ended"),
-    *("converted to classic", "converted to consumer", "settled failover", "topics changed"),
-    *("FENCED_MEMBER_EPOCH", "stale commit refused"),
+    "append NOT_ENOUGH_REPLICAS",
+    "append REQUEST_TIMED_OUT",
+    "response lost",
+    "lease ended",
+    "converted to classic",
+    "converted to consumer",
+    "settled failover",
+    "topics changed",
+    "FENCED_MEMBER_EPOCH",
+    "stale commit refused",
 }
 
 

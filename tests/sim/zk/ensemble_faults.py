@@ -19,8 +19,18 @@ if TYPE_CHECKING:
     from .ensemble_world import EnsembleWorld
 
 ACTIONS = (
-    *("crash one", "crash many", "crash leader", "cut pair", "cut one way", "isolate"),
-    *("isolate leader", "stall", "pause", "pause leader", "full disk", "calm"),
+    "crash one",
+    "crash many",
+    "crash leader",
+    "cut pair",
+    "cut one way",
+    "isolate",
+    "isolate leader",
+    "stall",
+    "pause",
+    "pause leader",
+    "full disk",
+    "calm",
 )
 
 

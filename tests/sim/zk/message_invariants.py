@@ -61,8 +61,16 @@ GRAMMAR: Final = {
     Ack: ({"adopted"}, "adopted"),
 }
 LEADER_SAYS: Final = (
-    *(LeaderInfo, Truncate, SnapshotBegin, SnapshotChunk, SnapshotEnd),
-    *(Proposal, NewLeader, UpToDate, Commit, Ping),
+    LeaderInfo,
+    Truncate,
+    SnapshotBegin,
+    SnapshotChunk,
+    SnapshotEnd,
+    Proposal,
+    NewLeader,
+    UpToDate,
+    Commit,
+    Ping,
 )
 
 

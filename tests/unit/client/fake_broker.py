@@ -236,8 +236,14 @@ class FakeBroker:
                 replicas = tuple(cluster.nodes)
                 partitions.append(
                     m.PartitionMetadata(
-                        *(index, 0, number, each.leader_id, each.leader_epoch),
-                        *(replicas, replicas, ()),
+                        index,
+                        0,
+                        number,
+                        each.leader_id,
+                        each.leader_epoch,
+                        replicas,
+                        replicas,
+                        (),
                     )
                 )
         brokers = [
@@ -271,8 +277,15 @@ class FakeBroker:
                 leader_id, leader_epoch = found.leader_id, found.leader_epoch
             results.append(
                 m.ProducePartitionResponse(
-                    *(each.topic, each.partition, code, None, offset, -1, 0),
-                    *(leader_id, leader_epoch),
+                    each.topic,
+                    each.partition,
+                    code,
+                    None,
+                    offset,
+                    -1,
+                    0,
+                    leader_id,
+                    leader_epoch,
                 )
             )
         if call.request.acks != 0:
@@ -317,7 +330,17 @@ class FakeBroker:
                     data = self._run(found, each)
             results.append(
                 m.FetchPartitionResponse(
-                    *(each.topic, each.partition, code, end, end, start, (), -1, None, -1, -1),
+                    each.topic,
+                    each.partition,
+                    code,
+                    end,
+                    end,
+                    start,
+                    (),
+                    -1,
+                    None,
+                    -1,
+                    -1,
                     data,
                 )
             )

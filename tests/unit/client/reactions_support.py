@@ -21,8 +21,15 @@ _NUMBERS = itertools.count()
 _ACL = AclBinding("User:a", "READ", "TOPIC", "t")
 _OFFSETS = {T0: 0}
 WITH_ERRORS_BY_ENTRY = {
-    *("CreateTopics", "DeleteTopics", "CreatePartitions", "DescribeResources", "AlterConfigs"),
-    *("CreateAcls", "DeleteAcls", "AlterClientQuotas", "AlterUserScramCredentials"),
+    "CreateTopics",
+    "DeleteTopics",
+    "CreatePartitions",
+    "DescribeResources",
+    "AlterConfigs",
+    "CreateAcls",
+    "DeleteAcls",
+    "AlterClientQuotas",
+    "AlterUserScramCredentials",
 }
 """Their responses have an error for each topic or resource, and none for the whole request."""
 

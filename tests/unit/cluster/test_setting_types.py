@@ -15,8 +15,24 @@ from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
 VALUES = [
-    *(50e6, 1.5, 1e300, float("nan"), float("inf"), 7, 10**400, True, None, b"1", Decimal(1)),
-    *([1], ["a"], ("a",), {"a": 1}, {1}, Path("a"), object()),
+    50e6,
+    1.5,
+    1e300,
+    float("nan"),
+    float("inf"),
+    7,
+    10**400,
+    True,
+    None,
+    b"1",
+    Decimal(1),
+    [1],
+    ["a"],
+    ("a",),
+    {"a": 1},
+    {1},
+    Path("a"),
+    object(),
 ]
 DAEMONS = {
     "kbroker": ((BrokerConfig,), lambda given: broker_fields(given)[0]),

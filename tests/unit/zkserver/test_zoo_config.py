@@ -112,9 +112,15 @@ def test_a_container_exposes_the_commands_only_if_it_asks_for_them():
 @pytest.mark.parametrize(
     "text",
     [
-        *("leaderServes=no", "audit.enable=true", "tickTime=0x10", "snapCount=09", "weight.1=1"),
-        *("DigestAuthenticationProvider.enabled=false", "datadir.autocreate=false"),
-        *("sslQuorum=true", "admin.needClientAuth=true"),
+        "leaderServes=no",
+        "audit.enable=true",
+        "tickTime=0x10",
+        "snapCount=09",
+        "weight.1=1",
+        "DigestAuthenticationProvider.enabled=false",
+        "datadir.autocreate=false",
+        "sslQuorum=true",
+        "admin.needClientAuth=true",
     ],
 )
 def test_settings_stop_the_start(text):

@@ -50,8 +50,18 @@ _DIRECTIVE: Final = re.compile(
 )
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ONLY_ONCE: Final = {
-    *("username", "realm", "nonce", "cnonce", "nc", "qop", "digest-uri", "response", "charset"),
-    *("authzid", "maxbuf", "cipher"),
+    "username",
+    "realm",
+    "nonce",
+    "cnonce",
+    "nc",
+    "qop",
+    "digest-uri",
+    "response",
+    "charset",
+    "authzid",
+    "maxbuf",
+    "cipher",
 }
 
 

@@ -59,9 +59,20 @@ class LearnerHistory:
     """The transfer of the history to one learner."""
 
     __slots__ = (
-        *("_awaits_chunk", "_chunk_count", "_chunks", "_crc", "_cursor", "_data"),
-        *("_lost_bytes", "_part_bytes", "_snapshot_zxid", "_unstored", "_written_bytes"),
-        *("is_reading", "is_wanted", "link"),
+        "_awaits_chunk",
+        "_chunk_count",
+        "_chunks",
+        "_crc",
+        "_cursor",
+        "_data",
+        "_lost_bytes",
+        "_part_bytes",
+        "_snapshot_zxid",
+        "_unstored",
+        "_written_bytes",
+        "is_reading",
+        "is_wanted",
+        "link",
     )
 
     def __init__(

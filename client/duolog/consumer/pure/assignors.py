@@ -170,8 +170,10 @@ class CooperativeStickyAssignor:
 ASSIGNORS: Final[dict[str, Assignor]] = {
     each.name: each
     for each in (
-        *(RangeAssignor(), RoundRobinAssignor()),
-        *(StickyAssignor(), CooperativeStickyAssignor()),
+        RangeAssignor(),
+        RoundRobinAssignor(),
+        StickyAssignor(),
+        CooperativeStickyAssignor(),
     )
 }
 

@@ -18,14 +18,16 @@ from .profiles import Inherited, default_of
 PASSWORD_VARIABLE: Final = logins.PASSWORD_VARIABLE
 _FLAGS: Final = {
     "security_protocol": (
-        *("security.protocol", "NAME"),
+        "security.protocol",
+        "NAME",
         (
             "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL (default: SASL_SSL with a user or token, "
             "SSL with only certificates, and PLAINTEXT otherwise)"
         ),
     ),
     "sasl_mechanism": (
-        *("sasl.mechanism", "NAME"),
+        "sasl.mechanism",
+        "NAME",
         "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 (default) or OAUTHBEARER",
     ),
     "sasl_plain_username": ("sasl.username", "NAME", "user name for PLAIN or SCRAM authentication"),

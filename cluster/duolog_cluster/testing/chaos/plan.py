@@ -67,8 +67,15 @@ commit also splits its fetch, so that records remain after the eviction.
 _LONG: Final = {"stall", "slow", "rebalance", "eviction", "handover", "second-member"}
 """Kinds that take seconds. A subject meets at most one such fault."""
 _ONLY_FIRST: Final = (
-    *("metadata", "offsets", "end-offset", "positions", "new-topic"),
-    *("batch", "compacted-batch", "transactional-batch", "session"),
+    "metadata",
+    "offsets",
+    "end-offset",
+    "positions",
+    "new-topic",
+    "batch",
+    "compacted-batch",
+    "transactional-batch",
+    "session",
 )
 _EARLY_PROBABILITY: Final = 0.3
 _EARLY_COUNT: Final = 6

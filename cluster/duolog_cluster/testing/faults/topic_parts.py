@@ -20,9 +20,15 @@ _NAME_LISTS: Final = {"topics", "names", "subscribed_topics", "subscribed_topic_
 _LISTS: Final = {
     **dict.fromkeys(
         [
-            *(kb.PRODUCE.key, kb.FETCH.key, kb.LIST_OFFSETS.key, group.OFFSET_COMMIT.key),
-            *(group.OFFSET_DELETE.key, txn.TXN_OFFSET_COMMIT.key, txn.DESCRIBE_PRODUCERS.key),
-            *(admin.DELETE_RECORDS.key, admin.OFFSET_FOR_LEADER_EPOCH.key),
+            kb.PRODUCE.key,
+            kb.FETCH.key,
+            kb.LIST_OFFSETS.key,
+            group.OFFSET_COMMIT.key,
+            group.OFFSET_DELETE.key,
+            txn.TXN_OFFSET_COMMIT.key,
+            txn.DESCRIBE_PRODUCERS.key,
+            admin.DELETE_RECORDS.key,
+            admin.OFFSET_FOR_LEADER_EPOCH.key,
         ],
         ("partitions", "partitions"),
     ),

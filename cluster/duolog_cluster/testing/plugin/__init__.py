@@ -7,8 +7,14 @@ from types import ModuleType
 from typing import Final
 
 PACKAGES: Final = {
-    *("duolog", "duolog_cluster", "duolog_console", "duolog_protocol", "duolog_registry"),
-    *("duolog_runtime", "kbroker", "zkserver"),
+    "duolog",
+    "duolog_cluster",
+    "duolog_console",
+    "duolog_protocol",
+    "duolog_registry",
+    "duolog_runtime",
+    "kbroker",
+    "zkserver",
 }
 
 

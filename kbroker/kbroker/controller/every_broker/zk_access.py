@@ -40,7 +40,10 @@ ROOTS: Final = frozenset(
     path.split("/")[1]
     for path in (
         *znodes.PERSISTENT_PARENTS,
-        *(znodes.CONTROLLER, znodes.CONTROLLER_EPOCH, znodes.CLUSTER_ID, znodes.PRODUCER_IDS),
+        znodes.CONTROLLER,
+        znodes.CONTROLLER_EPOCH,
+        znodes.CLUSTER_ID,
+        znodes.PRODUCER_IDS,
         znodes.FEATURES,
     )
 )

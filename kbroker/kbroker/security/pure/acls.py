@@ -31,7 +31,10 @@ PREFIXED: Final = AclPatternType.PREFIXED
 _ANY: Final = 1
 _IMPLIED_BY: Final[dict[int, tuple[int, ...]]] = {
     AclOperation.DESCRIBE: (
-        *(AclOperation.READ, AclOperation.WRITE, AclOperation.DELETE, AclOperation.ALTER),
+        AclOperation.READ,
+        AclOperation.WRITE,
+        AclOperation.DELETE,
+        AclOperation.ALTER,
     ),
     AclOperation.DESCRIBE_CONFIGS: (AclOperation.ALTER_CONFIGS,),
 }

@@ -56,8 +56,16 @@ class Check(Generic[Q]):
     """The state of one request."""
 
     __slots__ = (
-        *("amend", "edits", "key", "request", "response", "rights", "throttle_ms", "topics"),
-        *("on_refused", "version"),
+        "amend",
+        "edits",
+        "key",
+        "on_refused",
+        "request",
+        "response",
+        "rights",
+        "throttle_ms",
+        "topics",
+        "version",
     )
 
     def __init__(self, key: int, version: int, request: Q, rights: Rights, topics: Topics) -> None:

@@ -588,8 +588,12 @@ async def secured(login: Login) -> None:
 scenario.absent("no cooperative assignor", "cooperative-rebalance")
 scenario.absent(
     "no such call",
-    *("alter-group-offsets", "delete-group-offsets", "delete-group"),
-    *("elect-leaders", "describe-log-dirs", "transaction-admin"),
+    "alter-group-offsets",
+    "delete-group-offsets",
+    "delete-group",
+    "elect-leaders",
+    "describe-log-dirs",
+    "transaction-admin",
 )
 scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
 scenario.absent("no share consumer", *SHARE_SCENARIOS)

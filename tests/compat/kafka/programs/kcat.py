@@ -343,10 +343,24 @@ scenario.absent(
 )
 scenario.absent(
     "kcat does not administer",
-    *("create-topic", "create-partitions", "delete-topic", "describe-configs", "alter-configs"),
-    *("delete-records", "list-groups", "describe-group", "list-group-offsets"),
-    *("alter-group-offsets", "delete-group-offsets", "delete-group", "elect-leaders"),
-    *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config", "transaction-admin"),
+    "create-topic",
+    "create-partitions",
+    "delete-topic",
+    "describe-configs",
+    "alter-configs",
+    "delete-records",
+    "list-groups",
+    "describe-group",
+    "list-group-offsets",
+    "alter-group-offsets",
+    "delete-group-offsets",
+    "delete-group",
+    "elect-leaders",
+    "describe-log-dirs",
+    "unknown-topic",
+    "topic-exists",
+    "invalid-config",
+    "transaction-admin",
 )
 scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
 scenario.absent("no share consumer", *SHARE_SCENARIOS)

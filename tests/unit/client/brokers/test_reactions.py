@@ -27,17 +27,31 @@ APIS = sorted(ADMIN_CALLS | PROGRAMS)
 
 MEMBERSHIP = {"JoinGroup", "SyncGroup", "Heartbeat", "ConsumerGroupHeartbeat"}
 CHANGES = {
-    *("ElectLeaders", "AlterPartitionReassignments"),
-    *("DeleteGroups", "LeaveGroup", "DeleteShareGroupOffsets"),
+    "ElectLeaders",
+    "AlterPartitionReassignments",
+    "DeleteGroups",
+    "LeaveGroup",
+    "DeleteShareGroupOffsets",
 }
 OF_ADMIN_AT_COORDINATORS = {
-    *("DescribeGroups", "ConsumerGroupDescribe", "DeleteGroups", "LeaveGroup", "OffsetDelete"),
-    *("ShareGroupDescribe", "DescribeShareGroupOffsets", "AlterShareGroupOffsets"),
-    *("DeleteShareGroupOffsets", "DescribeTransactions"),
+    "DescribeGroups",
+    "ConsumerGroupDescribe",
+    "DeleteGroups",
+    "LeaveGroup",
+    "OffsetDelete",
+    "ShareGroupDescribe",
+    "DescribeShareGroupOffsets",
+    "AlterShareGroupOffsets",
+    "DeleteShareGroupOffsets",
+    "DescribeTransactions",
 }
 AT_THE_CONTROLLER = {
-    *("ElectLeaders", "AlterPartitionReassignments", "ListPartitionReassignments"),
-    *("DescribeAcls", "DescribeClientQuotas", "DescribeUserScramCredentials"),
+    "ElectLeaders",
+    "AlterPartitionReassignments",
+    "ListPartitionReassignments",
+    "DescribeAcls",
+    "DescribeClientQuotas",
+    "DescribeUserScramCredentials",
 }
 EVERY_API = set(APIS)
 

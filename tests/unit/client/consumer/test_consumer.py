@@ -342,7 +342,7 @@ async def test_the_leader_in_an_error_response_is_used_without_a_metadata_reques
         if call.api is m.FETCH and call.node.node_id == 1:
             log.leader_id, log.leader_epoch = 2, 5
             part = m.FetchPartitionResponse(
-                *("t", 0, Code.NOT_LEADER_OR_FOLLOWER, -1, -1, -1, (), -1, None, 2, 5), b""
+                "t", 0, Code.NOT_LEADER_OR_FOLLOWER, -1, -1, -1, (), -1, None, 2, 5, b""
             )
             call.reply(m.FetchResponse(0, (part,)))
             return True
@@ -373,7 +373,7 @@ async def test_fetches_are_retried_after_lost_connections_and_retriable_errors(
             call.refuse(Code.REQUEST_TIMED_OUT, "busy")
         elif call.api is m.FETCH:
             part = m.FetchPartitionResponse(
-                *("t", 0, Code.KAFKA_STORAGE_ERROR, -1, -1, -1, (), -1, None, -1, -1), b""
+                "t", 0, Code.KAFKA_STORAGE_ERROR, -1, -1, -1, (), -1, None, -1, -1, b""
             )
             call.reply(m.FetchResponse(0, (part,)))
         else:
@@ -396,9 +396,7 @@ async def test_a_response_with_other_partitions_is_rejected(cluster: FakeCluster
         if call.api is not m.FETCH or not lies:
             return False
         lies -= 1
-        part = m.FetchPartitionResponse(
-            *("t", 7, 0, 1, 1, 0, (), -1, None, -1, -1), log.batches[0][1]
-        )
+        part = m.FetchPartitionResponse("t", 7, 0, 1, 1, 0, (), -1, None, -1, -1, log.batches[0][1])
         call.reply(m.FetchResponse(0, (part,)))
         return True
 

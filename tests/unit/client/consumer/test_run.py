@@ -217,8 +217,13 @@ async def test_pause_and_seek_apply_to_records_that_were_taken_in_advance(scene)
 @pytest.mark.parametrize(
     "name",
     [
-        *("concurrency", "order", "retries", "max_pending_records"),
-        *("retry_forever", "batch_size", "batch_wait_ms"),
+        "concurrency",
+        "order",
+        "retries",
+        "max_pending_records",
+        "retry_forever",
+        "batch_size",
+        "batch_wait_ms",
     ],
 )
 async def test_a_wrong_option_is_named(name) -> None:

@@ -37,7 +37,11 @@ async def test_a_stream_returns_the_events_of_its_path_with_their_zxid() -> None
             await other.delete("/a")
             found = [await anext(events) for _ in range(5)]
         assert [each.type.name for each in found] == [
-            *("CREATED", "CHANGED", "CHILD", "CHILD", "DELETED")
+            "CREATED",
+            "CHANGED",
+            "CHILD",
+            "CHILD",
+            "DELETED",
         ]
         assert [each.zxid for each in found[:2]] == [created.czxid, changed.mzxid]
         assert events.zxid == found[-1].zxid

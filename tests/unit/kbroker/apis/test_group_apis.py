@@ -36,8 +36,16 @@ class Consumer:
             joined = await self.server.ask(
                 gm.JOIN_GROUP,
                 gm.JoinGroupRequest(
-                    *("g", 10_000, 60_000, self.member_id, None, "consumer"),
-                    *(PROTOCOLS, None, True, True),
+                    "g",
+                    10_000,
+                    60_000,
+                    self.member_id,
+                    None,
+                    "consumer",
+                    PROTOCOLS,
+                    None,
+                    True,
+                    True,
                 ),
             )
             self.member_id = joined.member_id
@@ -53,8 +61,13 @@ class Consumer:
             synced = await self.server.ask(
                 gm.SYNC_GROUP,
                 gm.SyncGroupRequest(
-                    *("g", joined.generation_id, self.member_id, None),
-                    *("consumer", "range", assignments),
+                    "g",
+                    joined.generation_id,
+                    self.member_id,
+                    None,
+                    "consumer",
+                    "range",
+                    assignments,
                 ),
             )
             if synced.error_code != KafkaErrorCode.REBALANCE_IN_PROGRESS:
@@ -137,7 +150,7 @@ async def test_the_group_without_a_name_has_offsets_but_no_members() -> None:
         request = gm.OffsetCommitRequest("", -1, "", None, -1, (partition,))
         assert (await server.ask(gm.OFFSET_COMMIT, request)).partitions[0].error_code == 0
         request = gm.JoinGroupRequest(
-            *("", 10_000, 60_000, "", None, "consumer", PROTOCOLS, None, True, True)
+            "", 10_000, 60_000, "", None, "consumer", PROTOCOLS, None, True, True
         )
         invalid = KafkaErrorCode.INVALID_GROUP_ID
         assert (await server.ask(gm.JOIN_GROUP, request)).error_code == invalid
@@ -183,7 +196,7 @@ async def test_a_waiting_join_does_not_keep_its_closed_connection() -> None:
         first = Consumer(server, "first")
         await first.join()
         request = gm.JoinGroupRequest(
-            *("g", 10_000, 60_000, "", None, "consumer", PROTOCOLS, None, False, True)
+            "g", 10_000, 60_000, "", None, "consumer", PROTOCOLS, None, False, True
         )
         waiting = server.send(gm.JOIN_GROUP, request)
         waiting.forget()

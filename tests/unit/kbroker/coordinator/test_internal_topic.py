@@ -32,7 +32,11 @@ async def test_an_append_above_the_limit_of_delayed_operations_still_waits() -> 
     unused: Any = None
     purgatory = Purgatory(1)
     topic = InternalTopic(
-        *(replicas, unused, unused, purgatory, InlineDisk()),
+        replicas,
+        unused,
+        unused,
+        purgatory,
+        InlineDisk(),
         arm_timer=lambda: None,
         clock=ManualClock(),
         new_partitions=1,

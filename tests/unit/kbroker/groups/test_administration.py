@@ -39,7 +39,9 @@ def test_a_stable_group_is_described_with_subscriptions_and_assignments() -> Non
     groups.join()
     joining = groups.coordinator.describe_group("g")
     assert (joining.state, joining.protocol_type, joining.protocol_name) == (
-        *("CompletingRebalance", "consumer", ""),
+        "CompletingRebalance",
+        "consumer",
+        "",
     )
     assert joining.members == (DescribedMember("c-1", None, "c", "/127.0.0.1", b"", b""),)
     groups.sync("c-1", 1, c_1=b"one")

@@ -56,7 +56,13 @@ async def test_a_restarted_broker_continues_where_the_log_ends() -> None:
         member_id = await stable(server)
     async with serving(topic) as server:
         assert [await offset_of(server, f"g{number}") for number in range(7)] == [
-            *(98, 99, 93, 94, 95, 96, 97)
+            98,
+            99,
+            93,
+            94,
+            95,
+            96,
+            97,
         ]
         beat = gm.HeartbeatRequest("g", 1, member_id, None)
         assert await server.ask(gm.HEARTBEAT, beat) == (0,)

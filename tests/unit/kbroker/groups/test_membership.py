@@ -16,7 +16,13 @@ def test_a_first_member_leads_and_gets_what_it_assigns() -> None:
     groups = Groups()
     joined = groups.join().message
     assert joined == JoinGroupResponse(
-        *(0, 1, "consumer", "range", "c-1", False, "c-1"),
+        0,
+        1,
+        "consumer",
+        "range",
+        "c-1",
+        False,
+        "c-1",
         (JoinGroupMember("c-1", None, subscription("a")),),
     )
     assert groups.state() == "CompletingRebalance"

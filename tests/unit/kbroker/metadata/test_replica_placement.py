@@ -32,7 +32,12 @@ def test_kafkas_example_with_racks() -> None:
     assert by_alternating_rack(RACKS) == [0, 3, 1, 5, 4, 2]
     found = place_replicas(RACKS, range(7), 3, 0, 0)
     assert list(found.values()) == [
-        *((0, 3, 1), (3, 1, 5), (1, 5, 4), (5, 4, 2), (4, 2, 0), (2, 0, 3)),
+        (0, 3, 1),
+        (3, 1, 5),
+        (1, 5, 4),
+        (5, 4, 2),
+        (4, 2, 0),
+        (2, 0, 3),
         (0, 4, 2),
     ]
 

@@ -35,8 +35,13 @@ def acl(text, user="alice", host="*"):
     """Return the ACL for a text such as "ALLOW READ TOPIC orders"; "ord..." is a prefix."""
     permission, operation, kind, name = [*text.split(maxsplit=3), "kafka-cluster"][:4]
     return m.AclBinding(
-        *(AclResourceType[kind], name.removesuffix("..."), 4 if name.endswith("...") else 3),
-        *(f"User:{user}", host, AclOperation[operation], AclPermissionType[permission]),
+        AclResourceType[kind],
+        name.removesuffix("..."),
+        4 if name.endswith("...") else 3,
+        f"User:{user}",
+        host,
+        AclOperation[operation],
+        AclPermissionType[permission],
     )
 
 
@@ -78,7 +83,8 @@ class SecuredBroker:
 
     async def native(self, user=None, password=None, mechanism="PLAIN", *, port=0, tls=None):
         link = await connect(
-            *("127.0.0.1", port or self.broker.port),
+            "127.0.0.1",
+            port or self.broker.port,
             max_frame_bytes=1 << 26,
             on_push=None,
             on_closed=lambda _reason: None,

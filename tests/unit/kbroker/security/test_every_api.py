@@ -271,10 +271,18 @@ async def test_no_response_names_a_hidden_topic_group_or_user(tmp_path):
         *TABLE,
     ]
     listing = {
-        *("Metadata", "DescribeTopicPartitions", "DescribeLogDirs", "ListConfigResources"),
-        *("ListGroups", "OffsetFetch", "DescribeActivity", "ConsumerGroupDescribe"),
-        *("ShareGroupDescribe", "DescribeShareGroupOffsets"),
-        *("ListTransactions", "DescribeTransactions"),
+        "Metadata",
+        "DescribeTopicPartitions",
+        "DescribeLogDirs",
+        "ListConfigResources",
+        "ListGroups",
+        "OffsetFetch",
+        "DescribeActivity",
+        "ConsumerGroupDescribe",
+        "ShareGroupDescribe",
+        "DescribeShareGroupOffsets",
+        "ListTransactions",
+        "DescribeTransactions",
     }
     async with populated(tmp_path) as world:
         hidden_id = await spread_hidden_names(world)

@@ -160,7 +160,7 @@ GROUP_RESPONSES: dict[int, list[Any]] = {
                     protocol_name="range",
                     members=(
                         group.DescribedMember(
-                            *(MEMBER, None, "app", "/10.0.0.7"), SUBSCRIPTION, ASSIGNMENT
+                            MEMBER, None, "app", "/10.0.0.7", SUBSCRIPTION, ASSIGNMENT
                         ),
                     ),
                 ),

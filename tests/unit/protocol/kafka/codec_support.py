@@ -35,5 +35,5 @@ def fetch_body(*topics: dict[str, Any], **changes: Any) -> dict[str, Any]:
 
 def fetched(topic: str, error_code: int, records: bytes) -> broker.FetchPartitionResponse:
     return broker.FetchPartitionResponse(
-        *(topic, 0, error_code, 9, 9, 0, (), -1, None, -1, -1, records)
+        topic, 0, error_code, 9, 9, 0, (), -1, None, -1, -1, records
     )

@@ -326,10 +326,14 @@ def test_a_response_leaves_with_every_value_in_its_field(key: int, version: int)
     assert expected <= found
     added = {name for name, _ in found - expected}
     assert added <= {
-        *("throttle_time_ms", "error_code", "is_default"),
+        "throttle_time_ms",
+        "error_code",
+        "is_default",
         *{35: ["is_cordoned"], 42: ["error_message"], 60: ["is_fenced"]}.get(key, ()),
         *["allow_replication_factor_change"] * (key == 45),
-        *("topic_authorized_operations", "cluster_authorized_operations", "authorized_operations"),
+        "topic_authorized_operations",
+        "cluster_authorized_operations",
+        "authorized_operations",
     }
 
 

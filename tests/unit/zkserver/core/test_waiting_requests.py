@@ -165,8 +165,12 @@ def test_full_disk_fails_all_outstanding_writes_in_order() -> None:
     before = server.core.last_applied_zxid
     client.take()
     client.send(
-        *(set_data("/a", b"1"), get("/a"), create("/b"), (zk.SYNC, zk.SyncRequest("/"))),
-        *(get("/a"), set_data("/a", b"2")),
+        set_data("/a", b"1"),
+        get("/a"),
+        create("/b"),
+        (zk.SYNC, zk.SyncRequest("/")),
+        get("/a"),
+        set_data("/a", b"2"),
     )
     other.send((zk.MULTI, zk.MultiRequest((op(zk.MultiKind.CREATE, "/c"),))))
     server.refuse()
@@ -217,9 +221,14 @@ def test_every_request_is_answered_in_order(seed: int) -> None:
             requests = [
                 rng.choice(
                     [
-                        *(set_data("/n", b""), set_data("/none", b""), get("/n"), get("/big")),
-                        *((zk.SYNC, zk.SyncRequest("/")), (zk.PING, zk.Empty())),
-                        *(create("/n"), (zk.AUTH, zk.AuthRequest("digest", b"u:p"))),
+                        set_data("/n", b""),
+                        set_data("/none", b""),
+                        get("/n"),
+                        get("/big"),
+                        (zk.SYNC, zk.SyncRequest("/")),
+                        (zk.PING, zk.Empty()),
+                        create("/n"),
+                        (zk.AUTH, zk.AuthRequest("digest", b"u:p")),
                         (zk.DELETE, zk.DeleteRequest("", -1)),
                     ]
                 )

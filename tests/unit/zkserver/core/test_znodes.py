@@ -47,7 +47,7 @@ def test_every_change_updates_the_stat() -> None:
     created = client.create("/a", b"abc")
     stat = created.message.stat
     assert stat == Stat(
-        *(created.zxid, created.zxid, WALL_MS, WALL_MS, 0, 0, 0, 0, 3, 0, created.zxid)
+        created.zxid, created.zxid, WALL_MS, WALL_MS, 0, 0, 0, 0, 3, 0, created.zxid
     )
     server.wall_ms += 7
     changed = client.set("/a", b"four", 0)

@@ -82,8 +82,14 @@ def test_non_loopback_address_needs_authentication(settings: dict[str, Any], gua
 
 def test_flags_are_parsed_and_secrets_are_hidden() -> None:
     argv = [
-        *("--data", "d", "--super-digests", f"{DIGEST},other{DIGEST[5:]}"),
-        *("--enforce-auth-schemes", "digest,ip", "--tls-port", "none"),
+        "--data",
+        "d",
+        "--super-digests",
+        f"{DIGEST},other{DIGEST[5:]}",
+        "--enforce-auth-schemes",
+        "digest,ip",
+        "--tls-port",
+        "none",
     ]
     (loaded,) = load_config((ServerConfig,), argv, {}, "ZKSERVER_")
     assert loaded.super_digests == (DIGEST, f"other{DIGEST[5:]}")

@@ -49,8 +49,12 @@ class Elector:
         config = self.config
         members = Membership(config.voters, config.observers, members=self.members)
         self.looking = Looking(
-            *(self.config, members, NEVER, self.own_vote or self.unsaid_vote),
-            *(self.election_round, now_ms),
+            self.config,
+            members,
+            NEVER,
+            self.own_vote or self.unsaid_vote,
+            self.election_round,
+            now_ms,
             may_lead=self.own_vote is not None,
             accepts_outsiders=self.accepts_outsiders,
         )

@@ -197,8 +197,13 @@ class Server:
         for record in self.log:
             memberships.on_appended(zxid_of(record), [record])
         self.alive = Peer(
-            *(self.config, self.accepted_epoch, self.current_epoch, log, rng),
-            *(log.last_zxid, memberships),
+            self.config,
+            self.accepted_epoch,
+            self.current_epoch,
+            log,
+            rng,
+            log.last_zxid,
+            memberships,
         )
         self._perform(self.alive.start(self.ensemble.now_ms))
 

@@ -39,7 +39,12 @@ def looking(
     may_lead = server_id in config.voters
     own_vote = vote(server_id, zxid, epoch=1 if may_lead else 0)
     role = Looking(
-        *(config, membership, NEVER, own_vote, election_round, 0),
+        config,
+        membership,
+        NEVER,
+        own_vote,
+        election_round,
+        0,
         may_lead=may_lead,
         accepts_outsiders=accepts_outsiders,
     )

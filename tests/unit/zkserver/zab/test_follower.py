@@ -480,7 +480,11 @@ def test_current_epoch_is_stored_after_the_snapshot_and_the_records_that_follow_
     ensemble.forge(3, 1, NewLeader(2))
     kinds = [type(work).__name__ for work in ensemble[1].disk]
     assert kinds == [
-        *("ReceiveSnapshot", "StoreChunk", "InstallSnapshot", "AppendRecords", "AdoptEpoch")
+        "ReceiveSnapshot",
+        "StoreChunk",
+        "InstallSnapshot",
+        "AppendRecords",
+        "AdoptEpoch",
     ]
     ensemble[1].do_disk(4)
     assert ensemble[1].current_epoch == 0 and ensemble[1].messages(NewLeaderAck) == []

@@ -47,19 +47,18 @@ def _host(member: Member) -> str:
 @pytest.mark.parametrize(
     "text",
     [
-        *(
-            "",
-            "1",
-            "x=a:1",
-            "1=a",
-            "1=a:0",
-            "1=a:70000",
-            "1=a:1:leader",
-            "1=a:1;",
-            "1=:1",
-            "1=a:1:70000",
-        ),
-        *("1=a b:1", f"1={'a' * 256}:1"),
+        "",
+        "1",
+        "x=a:1",
+        "1=a",
+        "1=a:0",
+        "1=a:70000",
+        "1=a:1:leader",
+        "1=a:1;",
+        "1=:1",
+        "1=a:1:70000",
+        "1=a b:1",
+        f"1={'a' * 256}:1",
     ],
 )
 def test_malformed_server_line_is_rejected(text: str) -> None:
@@ -85,8 +84,10 @@ def test_server_list_with_duplicates_or_without_a_participant_is_rejected(
 @pytest.mark.parametrize(
     "texts",
     [
-        *(["1=a:1;2181", "2=a:2;2181"], ["1=a:1;2181", "2=b:1;a:2181"]),
-        *(["1=a:1;0.0.0.0:2181", "2=a:2;[::]:2181"], ["1=a:1", "2=b:1;c:1", "3=c:1;1"]),
+        ["1=a:1;2181", "2=a:2;2181"],
+        ["1=a:1;2181", "2=b:1;a:2181"],
+        ["1=a:1;0.0.0.0:2181", "2=a:2;[::]:2181"],
+        ["1=a:1", "2=b:1;c:1", "3=c:1;1"],
     ],
 )
 def test_two_members_with_the_same_client_address_are_rejected(texts: list[str]) -> None:

@@ -72,8 +72,14 @@ class Consumer:
     """One member."""
 
     __slots__ = (
-        *("member_id", "profile", "progress", "rebalance_timer", "session_timer", "target"),
-        *("is_taking", "waiting_since_ms"),
+        "is_taking",
+        "member_id",
+        "profile",
+        "progress",
+        "rebalance_timer",
+        "session_timer",
+        "target",
+        "waiting_since_ms",
     )
 
     def __init__(self, member_id: str) -> None:
