@@ -169,7 +169,9 @@ async def test_stop_ends_a_transaction_whose_abort_was_interrupted(scene: Scene)
     async with scene.cluster.producer(transactional_id="p") as producer:
         await producer.begin_transaction()
         await producer.send_and_wait("t", b"a")
-        interrupted = mock.patch.object(producer._parts.sender, "fail_all", side_effect=LookupError)
+        interrupted = mock.patch.object(
+            producer._parts.transactions, "wake", side_effect=LookupError
+        )
         with interrupted, pytest.raises(LookupError):
             await producer.abort_transaction()
     await scene.world.sleep(1)

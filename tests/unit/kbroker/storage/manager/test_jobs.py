@@ -100,7 +100,8 @@ def test_deleting_a_log_ends_the_claims_of_its_background_jobs():
 def test_the_example_background_job_in_the_contributors_guide_works():
     guide = (Path(__file__).parents[5] / "docs/internals/extending.md").read_text()
     example = re.search(r"## Add a background job.*?```python\n(.*?)```", guide, re.DOTALL)[1]
-    module = {"__name__": "kbroker.server.logs.size_check", "__package__": "kbroker.server.logs"}
+    package = "kbroker.storage.manager"
+    module = {"__name__": f"{package}.size_check", "__package__": package}
     exec(example, module)
     module["LogJob"] = SimpleNamespace(SIZE_CHECK=LogJob.SEGMENT_CHECK)  # in place of its new row
     data, log = with_work()
