@@ -12,6 +12,7 @@ from typing import Any, Final
 from duolog import Admin, ConsumerRecord, Producer, RequestTimeoutError, TopicPartition
 from duolog_cluster.testing import Cluster
 from duolog_cluster.testing.faults.exchange import Exchange
+from kbroker.coordinator.pure.hashing import partition_of
 from tests.harness.waits import until
 
 from .clients import Client, Event, Host
@@ -154,9 +155,10 @@ def _patient_settings(cluster: Cluster) -> dict[str, Any]:
 class Stage:
     """The brokers, and a client that no fault affects."""
 
-    def __init__(self, cluster: Cluster, admin: Admin) -> None:
+    def __init__(self, cluster: Cluster, admin: Admin, coordinators_count: int) -> None:
         self.cluster = cluster
         self.admin = admin
+        self._coordinators_count = coordinators_count
         self._unmoved: set[TopicPartition] = set()
         self._moving = asyncio.Lock()
 
@@ -168,7 +170,8 @@ class Stage:
 
     def coordinator_partition(self, name: str) -> int:
         """Return the partition of a group, which is also that of the same transactional id."""
-        return self.cluster.brokers[0].groups.partition_of(name)
+        # No broker is asked, because any one may be restarting while the others' hooks call this.
+        return partition_of(name, self._coordinators_count)
 
     async def collect(self, run: Run) -> list[Violation]:
         """Add the new committed records to a run. Returns a violation if a transaction is stuck."""
@@ -264,7 +267,7 @@ async def new_stage(
     cluster._observers = observers._replace(watchers=(*observers.watchers, *watchers))
     async with cluster, Admin(**_patient_settings(cluster)) as admin:
         try:
-            yield Stage(cluster, admin)
+            yield Stage(cluster, admin, coordinators_count)
         except Exception as error:
             error.add_note(cluster.describe())
             raise
