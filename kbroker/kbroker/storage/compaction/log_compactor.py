@@ -104,8 +104,7 @@ class LogCompactor:
             ],
             plan,
             log_config.segment_limits,
-            # The compaction itself syncs the segments that it writes.
-            self._producers.last_batches(max(durable_end_offset, plan.end_offset)),
+            self._producers.last_batches(durable_end_offset),
             indexed_markers=self._aborted.marker_offsets(),
             epoch_starts=frozenset(epoch_starts),
             max_keys=max(1, memory_bytes // BYTES_PER_KEY),
