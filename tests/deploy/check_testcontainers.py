@@ -24,15 +24,15 @@ ROOT = Path(__file__).resolve().parents[2]
 IMAGE = "duolog-check:7.9.0"
 LANGUAGES = {
     "python": (
-        f"{sys.executable} -m pip install -q --target site testcontainers==4.15.0",
+        f"{sys.executable} -m pip install -q --target site testcontainers==4.16.0",
         f"PYTHONPATH=site {sys.executable} start.py",
         2,
     ),
     "java": ("mvn -q dependency:copy-dependencies", "java -cp 'target/dependency/*' Start.java", 4),
-    "node": ("npm install -s --prefix . @testcontainers/kafka@11", "node start.js", 2),
+    "node": ("npm install -s --prefix . @testcontainers/kafka@12", "node start.js", 2),
     "go": (
         "rm -f go.mod && go mod init check"
-        " && go get github.com/testcontainers/testcontainers-go/modules/kafka@v0.40.0"
+        " && go get github.com/testcontainers/testcontainers-go/modules/kafka@v0.45.0"
         " && go build -o start start.go",
         "./start",
         1,

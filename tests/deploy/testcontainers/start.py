@@ -2,7 +2,7 @@
 
 import sys
 
-from testcontainers.kafka import KafkaContainer
+from testcontainers.community.kafka import KafkaContainer
 
 for mode in ("zookeeper", "kraft"):
     container = KafkaContainer(sys.argv[1])
