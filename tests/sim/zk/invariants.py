@@ -53,11 +53,17 @@ class Ensemble:
         """Epoch -> number of records that its leader had at the start."""
 
     def forget_unknown_epochs(self) -> None:
-        """Allow a new leader for the epochs that no remaining disk of a voter has adopted."""
+        """Allow a new leader for the epochs that no remaining disk of a voter has adopted.
+
+        An epoch stays while its leader is still in it, because the adoption may be under way.
+        """
         known_epoch = max(voter.current_epoch for voter in self.voters)
-        for table in (self.epoch_leaders, self.epoch_logs, self.history_counts):
-            for epoch in [epoch for epoch in table if epoch > known_epoch]:
-                del table[epoch]
+        lives = [voter.life for voter in self.voters if voter.life is not None]
+        running = {(life.peer.epoch, (life.server_id, life.number)) for life in lives}
+        for epoch, leader in list(self.epoch_leaders.items()):
+            if epoch > known_epoch and (epoch, leader) not in running:
+                for table in (self.epoch_leaders, self.epoch_logs, self.history_counts):
+                    table.pop(epoch, None)
 
 
 class Invariant:

@@ -87,3 +87,11 @@ def test_the_checker_notices_when_empty_servers_vote_without_having_heard_all():
 
     with pytest.raises(Violation, match=r"leads with|lacks|ForeignHistory"):
         simulate_seeds()
+
+
+@pytest.mark.long
+def test_the_checker_keeps_an_epoch_whose_leader_is_still_adopting_it():
+    """In this seed, the third server loses its volume right after the leader's NewLeader."""
+    world = EnsembleWorld(848039)
+    world.simulate()
+    assert world.marks["volume lost"] > 0
