@@ -41,6 +41,8 @@ MAX_RATIO = 7.5
 """For the time of all tests to that of one test. Both include the start of pytest."""
 WARM_UP_COUNT = 120
 """The process grows by about 4 MB during its first hundred pairs, and then stays level."""
+READINGS_COUNT = 50
+"""A single reading of the resident memory varies by 2 MB or more, so the median of these counts."""
 MAX_GROWTH = {"threads": 0, "descriptors": 0, "files": 0, "objects": COUNT, "resident KiB": 2048}
 TESTS = f"""
 import asyncio
@@ -109,18 +111,24 @@ def leaks(directory: Path) -> bool:
         async with ZkClient(cluster.zookeeper) as zk:
             await zk.create("/worker", bytes(100_000))
 
-    def used_after(count: int) -> list[int]:
-        for _ in range(count):
-            with BlockingCluster(topics={"orders": 1}) as cluster:
-                asyncio.run(use(cluster))
+    def resident_kib() -> int:
         gc.collect()
         ctypes.CDLL(None).malloc_trim(0)  # glibc keeps a varying amount of freed memory
+        return int(re.findall(r"VmRSS:\s*(\d+)", Path("/proc/self/status").read_text())[0])
+
+    def used_after(count: int) -> list[int]:
+        readings_kib = []
+        for number in range(count):
+            with BlockingCluster(topics={"orders": 1}) as cluster:
+                asyncio.run(use(cluster))
+            if number >= count - READINGS_COUNT:
+                readings_kib.append(resident_kib())
         return [
             threading.active_count(),
             len(os.listdir("/proc/self/fd")),
             len(os.listdir(directory)),
             len(gc.get_objects()),
-            int(re.findall(r"VmRSS:\s*(\d+)", Path("/proc/self/status").read_text())[0]),
+            statistics.median_low(readings_kib),
         ]
 
     tempfile.tempdir = str(directory)
