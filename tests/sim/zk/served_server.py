@@ -217,7 +217,8 @@ class Life:
             self.leader = self.world.machines[link.peer_address - 1].life
 
         def take() -> None:
-            self._known[link] = self._version_with(link.peer_address)
+            # The other end's process counts, since its machine may have been upgraded meanwhile.
+            self._known[link] = min(self.peer_version, link.other.endpoint.peer_version)
             self.driver.link_opened(link, link.peer_address if dialled else 0)
 
         self.run(take)
@@ -255,10 +256,6 @@ class Life:
         """See Endpoint."""
         self.run(lambda: self.driver.notification_received(source, message))
 
-    def _version_with(self, server_id: int) -> int:
-        """Return the version of the messages between this server and another one."""
-        return min(self.peer_version, self.world.machines[server_id - 1].peer_version)
-
     # ---- the driver's links --------------------------------------------------------------------
 
     def dial(self, server_id: int) -> None:
@@ -267,7 +264,7 @@ class Life:
 
     def notify(self, server_id: int, notification: Notification) -> None:
         """See Links."""
-        version = self._version_with(server_id)
+        version = min(self.peer_version, self.world.machines[server_id - 1].peer_version)
         sent = b"".join(encode_message(notification, 0, version))
         frame = frame_at(sent, 0, MAX_SMALL_FRAME_BYTES)
         assert frame is not None, sent
