@@ -29,7 +29,8 @@ def test_a_planted_bug_is_found(name: str) -> None:
 @pytest.mark.long
 @pytest.mark.costly
 def test_handlers_skip_no_record_and_keep_the_order_of_keys() -> None:
-    failures, marks, _ = run_seeds("handlers", [*range(32), 256, 958])  # these stop during a join
+    # Seeds 33, 41 and 49 cancel a handler, and the last two stop during a join.
+    failures, marks, _ = run_seeds("handlers", [*range(32), 33, 41, 49, 256, 958])
     assert not failures
     assert marks.keys() >= {"cancelled", "killed", "exception", "dead letter", "handler cancelled"}
     assert marks.keys() >= {"clean stop", "long handler", "batch", "outage"}
