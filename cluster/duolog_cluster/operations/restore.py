@@ -42,6 +42,7 @@ from kbroker.metadata.topic_rules.topic_names import CONSUMER_OFFSETS, TRANSACTI
 from .restore_plan import RecordStatus, RestorePlan, RestoreTarget
 from .samples import calls_of
 from .set_aside import first_epoch, read_copy, uncommitted_batches
+from .topic_settings import TopicSettings
 
 _IN_FLIGHT: Final = 1_000
 _UNCHECKED: Final = (
@@ -147,11 +148,12 @@ class Restore:
                 "original settings and partition count (`duolog help topic create`), then run "
                 "this command again"
             )
-        configs = (await self._admin.describe_configs([topic]))[topic]
+        described = (await self._admin.describe_configs(topic))[topic]
+        settings = TopicSettings({name: setting.value for name, setting in described.items()})
         return RestoreTarget(
-            is_compacted="compact" in configs["cleanup.policy"].value or topic == CONSUMER_OFFSETS,
-            keeps_timestamps=configs["message.timestamp.type"].value != "LogAppendTime",
-            tombstones_since_ms=wall_ms - int(configs["delete.retention.ms"].value),
+            is_compacted=settings.is_compacted or topic == CONSUMER_OFFSETS,
+            keeps_timestamps=not settings.sets_timestamps,
+            tombstones_since_ms=wall_ms - (settings.limit("delete.retention.ms") or 0),
         )
 
     async def _first_to_compare(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog import Admin, Error, TopicPartition
 from duolog.values import OffsetSpec, TopicDescription
@@ -18,6 +18,7 @@ from duolog_runtime.clocks import RealClock
 
 from .phrases import counted
 from .samples import Offsets, calls_of, count_offsets, read_offsets, read_resources
+from .topic_settings import CLEANUP_POLICY, TopicSettings
 from .topics import partitions_in, replica_sizes
 
 Changes = Mapping[str, str | None]
@@ -25,17 +26,9 @@ Changes = Mapping[str, str | None]
 _DEFAULTS: Final = {
     "retention.ms": "604800000",
     "retention.bytes": "-1",
-    "cleanup.policy": "delete",
+    CLEANUP_POLICY: "delete",
 }
 _UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
-
-
-class _Cleanup(NamedTuple):
-    """What the brokers remove from a topic. None means that there is no such limit."""
-
-    max_age_ms: int | None
-    max_bytes: int | None
-    is_compacted: bool
 
 
 def affects_records(changes: Changes, source: am.ConfigSource) -> bool:
@@ -78,14 +71,8 @@ def _name_at(source: am.ConfigSource, name: str) -> str:
 
 def _cleanup(
     settings: Mapping[str, am.DescribedConfig], changes: Changes, source: am.ConfigSource
-) -> _Cleanup:
-    age, size, policy = [_value(settings[name], changes, source) for name in _DEFAULTS]
-    deletes = "delete" in policy
-    return _Cleanup(
-        max_age_ms=int(age) if deletes and int(age) >= 0 else None,
-        max_bytes=int(size) if deletes and int(size) >= 0 else None,
-        is_compacted="compact" in policy,
-    )
+) -> TopicSettings:
+    return TopicSettings({name: _value(settings[name], changes, source) for name in _DEFAULTS})
 
 
 def _value(setting: am.DescribedConfig, changes: Changes, source: am.ConfigSource) -> str:
@@ -95,7 +82,7 @@ def _value(setting: am.DescribedConfig, changes: Changes, source: am.ConfigSourc
     if name not in changes or is_overridden:
         return setting.value or _DEFAULTS[setting.name]
     if (value := changes[name]) is not None:
-        return value.lower()
+        return value
     for synonym in setting.synonyms:
         if synonym.value is not None and (synonym.name, synonym.source) != (name, source):
             unit_ms = _UNITS_MS.get(synonym.name)
@@ -123,10 +110,10 @@ def _is_stricter(new: int | None, old: int | None) -> bool:
 
 
 async def _losses(
-    admin: Admin, topic: TopicDescription, old: _Cleanup, new: _Cleanup, sizes: _Sizes
+    admin: Admin, topic: TopicDescription, old: TopicSettings, new: TopicSettings, sizes: _Sizes
 ) -> list[str]:
-    shortens = _is_stricter(new.max_age_ms, old.max_age_ms)
-    shrinks = _is_stricter(new.max_bytes, old.max_bytes)
+    shortens = _is_stricter(new.retention_ms, old.retention_ms)
+    shrinks = _is_stricter(new.retention_bytes, old.retention_bytes)
     compacts = new.is_compacted and not old.is_compacted
     if not (shortens or shrinks or compacts):
         return []
@@ -139,22 +126,22 @@ async def _losses(
     total = counted(await count_offsets(admin, starts, ends), "record")
 
     losses = []
-    if shortens and new.max_age_ms is not None:
-        oldest_ms = max(RealClock().wall_ms() - new.max_age_ms, 0)
+    if shortens and new.retention_ms is not None:
+        oldest_ms = max(RealClock().wall_ms() - new.retention_ms, 0)
         kept = await read_offsets(calls_of(admin), filled, oldest_ms)
         if len(kept) < len(filled):
             return unknown
         new_starts = {x: ends[x] if kept[x] < 0 else kept[x] for x in filled}
         if count := await count_offsets(admin, starts, new_starts):
             losses.append(
-                f"A retention of {new.max_age_ms} ms deletes {count} of the {total} in "
+                f"A retention of {new.retention_ms} ms deletes {count} of the {total} in "
                 f"{topic.name}."
             )
-    if shrinks and new.max_bytes is not None:
+    if shrinks and new.retention_bytes is not None:
         known = [await sizes.of(partition) for partition in filled]
-        if excess := [size for size in known if size is None or size > new.max_bytes]:
+        if excess := [size for size in known if size is None or size > new.retention_bytes]:
             losses.append(
-                f"A limit of {new.max_bytes} bytes can delete the oldest records in "
+                f"A limit of {new.retention_bytes} bytes can delete the oldest records in "
                 f"{counted(len(excess), 'partition')} of {topic.name}, which has {total}."
             )
     if compacts and filled:

@@ -31,6 +31,7 @@ from .plans import BatchAction, ChangePlan, require_unchanged
 from .resets import by_topic
 from .retention import Changes, affects_records, losses_of_settings, stored_ranges
 from .samples import Offsets, count_offsets
+from .topic_settings import TopicSettings, read_topic_settings
 from .topics import PURGING_COMPACTED, replica_count
 
 _PARTITIONS_PER_REQUEST: Final = 1000
@@ -71,7 +72,8 @@ async def plan_creation(
     for topic in topics:
         is_new = topic.name not in existing
         plan.add(topic.name, action, f"created {topic.name}" if is_new else f"{topic.name} exists")
-        if is_new and (topic.topic_configs or {}).get("cleanup.policy") != "compact":
+        requested = {name: setting_text(x) for name, x in (topic.topic_configs or {}).items()}
+        if is_new and not TopicSettings(requested).keeps_keys:
             plan.losses += losses_of_writing(topic.name)
     return plan
 
@@ -177,17 +179,12 @@ async def plan_purge(
     plan, parts = ChangePlan(), by_topic(before)
     await _resolve(admin, plan, dict.fromkeys(parts, shown_id))
     for name, offsets in parts.items():
-        if "delete" not in await _cleanup_policy(admin, name, unknown="delete"):
+        settings = await read_topic_settings(admin, name)
+        if settings.is_known and not settings.has_retention:
             raise broker_error(KafkaErrorCode.POLICY_VIOLATION, f"{name}: {PURGING_COMPACTED}")
         plan.add(name, partial(admin.delete_records, offsets))
         plan.losses += losses_of_deleting(name, schemas)
     return plan
-
-
-async def _cleanup_policy(admin: Admin, name: str, *, unknown: str) -> str:
-    with suppress(AuthorizationError):
-        return (await admin.describe_configs(name))[name]["cleanup.policy"].value
-    return unknown
 
 
 async def plan_alteration(
@@ -209,7 +206,7 @@ async def plan_alteration(
             plan.losses.append("The topic is hidden from this user, so it may lose records.")
 
     # Compaction is what the cluster's own topics need, so turning it on repairs them.
-    is_repair = changes == {"cleanup.policy": "compact"} and partition_count is None
+    is_repair = len(changes) == 1 and TopicSettings(changes).keeps_keys and partition_count is None
     at_risk = [topic for topic in topics if not (is_repair and topic.name in OWN_TOPICS)]
     plan.losses += await losses_of_settings(admin, at_risk, changes, ConfigSource.TOPIC_CONFIG)
     for topic in at_risk:
@@ -228,8 +225,8 @@ async def plan_alteration(
 
 
 async def _split_keys(admin: Admin, topic: TopicDescription, changes: Changes) -> list[str]:
-    policy = changes.get("cleanup.policy") or await _cleanup_policy(admin, topic.name, unknown="")
-    if "compact" not in policy:
+    current = await read_topic_settings(admin, topic.name)
+    if not TopicSettings(current.values | TopicSettings(changes).values).is_compacted:
         return []
     records = "records"
     if ranges := await stored_ranges(admin, topic):

@@ -10,6 +10,7 @@ from duolog_cluster.operations.records.copy_routes import (
     TopicFacts,
     route,
 )
+from duolog_cluster.operations.topic_settings import TopicSettings
 from duolog_protocol.batches.record_decoding import Record
 
 NOW, DAY = 10**12, 86_400_000
@@ -38,8 +39,10 @@ def planned(
     has=(),
     present=(),
 ):
-    source = TopicFacts("t", 3, USUAL | dict(own))
-    target = CopyTarget(TopicFacts("u", partitions, USUAL | dict(settings)), **dict(has))
+    source = TopicFacts("t", 3, TopicSettings(USUAL | dict(own)))
+    target = CopyTarget(
+        TopicFacts("u", partitions, TopicSettings(USUAL | dict(settings))), **dict(has)
+    )
     for each in present:
         target.placement.add([each.key], each.partition, partitions)
     target.copies.add([route(each, source, target.facts, options) for each in records], source)
@@ -123,7 +126,12 @@ def test_the_codec_is_one_that_the_consumers_read(codec, fields):
 )
 def test_a_dead_letter_returns_to_its_partition(topic_header, name, value, partition):
     letter = record(headers=((topic_header, b"u"), (name, value), ("own", None)))
-    routed = route(letter, TopicFacts("t", 3, {}), TopicFacts("u", 3, {}), TO_ORIGIN)
+    routed = route(
+        letter,
+        TopicFacts("t", 3, TopicSettings({})),
+        TopicFacts("u", 3, TopicSettings({})),
+        TO_ORIGIN,
+    )
     assert (routed.partition, routed.headers) == (partition, [("own", None)])
 
 

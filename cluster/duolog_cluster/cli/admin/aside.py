@@ -27,6 +27,7 @@ from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.samples import calls_of
 from ...operations.set_aside import delete_copy, list_copies, read_copy
+from ...operations.topic_settings import read_topic_settings
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.consent import add_consent, carry_out, print_next_step
 from ..common.notices import say
@@ -147,8 +148,7 @@ async def _read(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
         with suppress(Error):  # the topic may not exist
-            configs = (await admin.describe_configs([copy.topic]))[copy.topic]
-            if "compact" in configs["cleanup.policy"].value:
+            if (await read_topic_settings(admin, copy.topic)).is_compacted:
                 say(
                     f"{copy.topic} is compacted, so producing these records can overwrite newer "
                     "values: use `duolog aside restore BROKER NAME`"

@@ -120,10 +120,10 @@ class Survey:
     def may_have_refusals(self, target: TopicFacts, now_ms: int) -> bool:
         """Return whether `may_be_refused` holds for any of the copies."""
         times = [ms for ms in (self.oldest_ms, self.newest_ms) if ms is not None]
-        if any(target.refuses_timestamp(ms, now_ms) for ms in times):
+        if any(target.settings.refuses_timestamp(ms, now_ms) for ms in times):
             return True
-        lacks_keys = target.is_compacted and self.keyless_count > 0
-        return lacks_keys or self.largest_bytes > target.max_message_bytes
+        lacks_keys = target.settings.is_compacted and self.keyless_count > 0
+        return lacks_keys or self.largest_bytes > target.settings.max_message_bytes
 
     def _add_times(self, timestamps: Iterable[int | None]) -> None:
         known = [ms for ms in {self.oldest_ms, self.newest_ms, *timestamps} if ms is not None]
@@ -233,7 +233,7 @@ def _needs_merge(case: _Case) -> bool:
 def storage_warnings(topic: TopicFacts, records: Survey, now_ms: int) -> list[CopyWarning]:
     """Return how a topic would refuse or delete records that come from a file."""
     case = _Case(topic, {}, CopyTarget(topic, copies=records), CopyOptions(topic.name), now_ms)
-    return list(_warnings(case, _OF_STORAGE)) if topic.settings else []
+    return list(_warnings(case, _OF_STORAGE)) if topic.settings.is_known else []
 
 
 def _warnings(case: _Case, kinds: Iterable[str]) -> Iterator[CopyWarning]:
@@ -244,7 +244,7 @@ def _warnings(case: _Case, kinds: Iterable[str]) -> Iterator[CopyWarning]:
 
 def _unknown_settings(case: _Case) -> _Texts:
     target = case.target.facts
-    if target.settings:
+    if target.settings.is_known:
         return None
     return (
         f"The settings of {target.name} cannot be read, so its retention and limits are unknown.",
@@ -254,7 +254,7 @@ def _unknown_settings(case: _Case) -> _Texts:
 
 def _forced_codec(case: _Case) -> _Texts:
     target = case.target.facts
-    codec = target.settings.get("compression.type", "producer")
+    codec = target.settings.compression or "producer"
     if codec in ("producer", "uncompressed", "gzip") or codec in _readable_codecs(case):
         return None
     return (
@@ -311,7 +311,9 @@ def _other_partitioner(case: _Case) -> _Texts:
 def _lost_history(case: _Case) -> _Texts:
     target = case.target.facts
     # A dead letter only returns to the policy of its origin.
-    if not target.is_compacted or case.source.is_compacted or case.options.target is None:
+    if case.source.settings.is_compacted or case.options.target is None:
+        return None
+    if not target.settings.is_compacted:
         return None
     return (
         f"{target.name} is compacted, so it keeps only the last record of each key.",
@@ -322,7 +324,7 @@ def _lost_history(case: _Case) -> _Texts:
 def _missing_keys(case: _Case) -> _Texts:
     target, copies = case.target.facts, case.target.copies
     keyless_count = copies.keyless_count
-    if not (target.is_compacted and keyless_count):
+    if not (target.settings.is_compacted and keyless_count):
         return None
     how = "" if case.source is target else " with `--filter \"type(key) != 'null'\"`"
     return (
@@ -336,11 +338,8 @@ def _missing_keys(case: _Case) -> _Texts:
 
 def _expiring_keys(case: _Case) -> _Texts:
     source, target = case.source, case.target.facts
-    retention_ms = target.limit("retention.ms")
-    keeps_keys = source.is_compacted and not source.has_retention
-    if not (keeps_keys and case.options.target):
-        return None
-    if retention_ms is None or not target.has_retention:
+    retention_ms = target.settings.retention_ms
+    if retention_ms is None or not (source.settings.keeps_keys and case.options.target):
         return None
     risk = "this deletes all but the last value of each key, and rejects records without a key"
     return (
@@ -352,11 +351,11 @@ def _expiring_keys(case: _Case) -> _Texts:
 
 def _expired(case: _Case) -> _Texts:
     target, oldest_ms = case.target.facts, case.target.copies.oldest_ms
-    retention_ms = target.limit("retention.ms")
+    retention_ms = target.settings.retention_ms
     if oldest_ms is None or retention_ms is None:
         return None
     age_ms = case.now_ms - oldest_ms
-    if age_ms <= retention_ms or target.sets_timestamps or not target.has_retention:
+    if age_ms <= retention_ms or target.settings.sets_timestamps:
         return None
     return (
         (
@@ -369,8 +368,8 @@ def _expired(case: _Case) -> _Texts:
 
 def _over_retention_bytes(case: _Case) -> _Texts:
     target, size_bytes = case.target.facts, case.target.copies.size_bytes
-    limit_bytes = target.limit("retention.bytes")
-    if limit_bytes is None or not target.has_retention:
+    limit_bytes = target.settings.retention_bytes
+    if limit_bytes is None:
         return None
     capacity_bytes = limit_bytes * target.partitions_count
     if size_bytes <= capacity_bytes:
@@ -385,7 +384,7 @@ def _over_retention_bytes(case: _Case) -> _Texts:
 def _refused_timestamps(case: _Case) -> _Texts:
     target, copies = case.target.facts, case.target.copies
     for timestamp_ms in copies.oldest_ms, copies.newest_ms:
-        if timestamp_ms is None or not target.refuses_timestamp(timestamp_ms, case.now_ms):
+        if timestamp_ms is None or not target.settings.refuses_timestamp(timestamp_ms, case.now_ms):
             continue
         side = "before" if timestamp_ms < case.now_ms else "after"
         return (
@@ -400,12 +399,12 @@ def _refused_timestamps(case: _Case) -> _Texts:
 
 def _too_large(case: _Case) -> _Texts:
     target, copies = case.target.facts, case.target.copies
-    if copies.largest_bytes <= target.max_message_bytes:
+    if copies.largest_bytes <= target.settings.max_message_bytes:
         return None
     return (
         f"The record at {copies.largest_place} needs up to {copies.largest_bytes:,} bytes, which "
-        f"exceeds max.message.bytes of {target.name} ({target.max_message_bytes:,}) unless it "
-        "compresses well.",
+        f"exceeds max.message.bytes of {target.name} ({target.settings.max_message_bytes:,}) "
+        "unless it compresses well.",
         f"Run {topic_change(target.name, '-c', f'max.message.bytes={copies.largest_bytes}')}.",
     )
 
@@ -415,7 +414,7 @@ def _existing_records(case: _Case) -> _Texts:
     if not target.offsets_count or case.options.is_continued:
         return None
     has = f"{target.facts.name} has up to {counted(target.offsets_count, 'record')} already."
-    if target.facts.is_compacted:
+    if target.facts.settings.is_compacted:
         return (
             (
                 f"{has} Each copied record overwrites the value for its key, even if that value is "

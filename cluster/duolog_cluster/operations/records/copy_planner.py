@@ -22,6 +22,7 @@ from ..phrases import counted
 from ..plans import listed
 from ..resets import offsets_at
 from ..samples import count_offsets
+from ..topic_settings import TopicSettings, read_topic_settings
 from .batches import next_records
 from .copy_plan import CopyPlan, CopyTarget, Survey, plan_copy
 from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, keeps_partitions, route
@@ -58,10 +59,9 @@ def needing_receipts() -> Iterator[None]:
 async def read_facts(admin: Brokers, name: str) -> TopicFacts:
     """Describe a topic. Raises Error if it does not exist."""
     (topic,) = await admin.describe_topics(name)
-    settings: dict[str, str] = {}
+    settings = TopicSettings({})
     with suppress(Error):  # a copy needs no permission for the settings
-        described = (await admin.describe_configs(name))[name]
-        settings = {key: each.value for key, each in described.items() if each.value is not None}
+        settings = await read_topic_settings(admin, name)
     return TopicFacts(name, len(topic.partitions), settings, topic.topic_id)
 
 
@@ -223,7 +223,7 @@ class CopyPlanner:
         target = self.unchanged_target
         assert target is not None, self.options
         facts, others = target.facts, list[Batch]()
-        needs_sizes = facts.has_retention and facts.limit("retention.bytes") is not None
+        needs_sizes = facts.settings.retention_bytes is not None
         count, times = 0, list[int]()
         for batch in batches:
             copied_count = count_copied(batch, facts, self._receipts)

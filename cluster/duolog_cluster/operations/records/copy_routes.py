@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from duolog.producer.pure.key_hash import partition_for_key
@@ -11,9 +12,8 @@ from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import record_size_bytes
 
+from ..topic_settings import TopicSettings
 from .dead_letters import Header, origin_of, origin_partition, original_headers
-
-_DEFAULT_MAX_MESSAGE_BYTES: Final = 1_048_588
 
 
 def _crc32_partition(key: bytes, partitions_count: int) -> int:
@@ -54,37 +54,15 @@ class CopyOptions(NamedTuple):
         return self.target or origin_of(record)
 
 
+@dataclass(slots=True)
 class TopicFacts:
     """The partitions and settings of a source or a target."""
 
-    def __init__(
-        self, name: str, partitions_count: int, settings: Mapping[str, str], topic_id: str = ""
-    ) -> None:
-        """`settings` is empty if the user may not read them."""
-        self.name = name
-        self.topic_id = topic_id
-        """Empty until the topic exists."""
-        self.partitions_count = partitions_count
-        self.settings = settings
-        policy = settings.get("cleanup.policy", "")
-        self.is_compacted = "compact" in policy
-        self.has_retention = "delete" in policy
-        self.sets_timestamps = settings.get("message.timestamp.type") == "LogAppendTime"
-        self.max_message_bytes = self.limit("max.message.bytes") or _DEFAULT_MAX_MESSAGE_BYTES
-        self._max_age_ms = self.limit("message.timestamp.before.max.ms")
-        self._max_advance_ms = self.limit("message.timestamp.after.max.ms")
-
-    def limit(self, name: str) -> int | None:
-        """Return a numeric setting; None if it is unknown or unlimited."""
-        text = self.settings.get(name, "")
-        return int(text) if text.isdigit() else None
-
-    def refuses_timestamp(self, timestamp_ms: int, now_ms: int) -> bool:
-        """Return whether a timestamp is too far from the broker's clock."""
-        if self.sets_timestamps:
-            return False
-        limit_ms = self._max_age_ms if timestamp_ms < now_ms else self._max_advance_ms
-        return limit_ms is not None and abs(now_ms - timestamp_ms) > limit_ms
+    name: str
+    partitions_count: int
+    settings: TopicSettings
+    topic_id: str = ""
+    """Empty until the topic exists."""
 
 
 class RoutedRecord(NamedTuple):
@@ -133,8 +111,9 @@ def keeps_partitions(source: TopicFacts, target: TopicFacts, options: CopyOption
 
 def may_be_refused(routed: RoutedRecord, target: TopicFacts, now_ms: int) -> bool:
     """Return whether a setting of the target speaks against a copy."""
-    if target.is_compacted and routed.record.key is None:
+    settings = target.settings
+    if settings.is_compacted and routed.record.key is None:
         return True
-    if routed.timestamp_ms is not None and target.refuses_timestamp(routed.timestamp_ms, now_ms):
+    if routed.timestamp_ms is not None and settings.refuses_timestamp(routed.timestamp_ms, now_ms):
         return True
-    return routed.size_bytes > target.max_message_bytes
+    return routed.size_bytes > settings.max_message_bytes

@@ -9,6 +9,7 @@ from duolog import Admin, NewTopic
 from duolog_protocol.errors import InvalidConfigError
 
 from ..throttles import THROTTLED_REPLICAS
+from ..topic_settings import TopicSettings
 from ..topics import replica_count
 from .copy_routes import TopicFacts
 
@@ -60,7 +61,7 @@ async def plan_clone(
     await admin.create_topics(topic, validate_only=True)
 
     dropped = [f"{key}={value}" for key, value in wanted.items() if key not in settings]
-    effective = settings if is_elsewhere else source.settings
+    effective = TopicSettings(settings) if is_elsewhere else source.settings
     return Clone(topic, TopicFacts(name, source.partitions_count, effective), dropped)
 
 

@@ -49,8 +49,8 @@ class Summary(NamedTuple):
 
     def may_be_refused(self, target: TopicFacts) -> bool:
         """Return whether a key or a size can speak against one of the records."""
-        lacks_key = self.lacks_key and target.is_compacted
-        return lacks_key or self.largest_bytes > target.max_message_bytes
+        lacks_key = self.lacks_key and target.settings.is_compacted
+        return lacks_key or self.largest_bytes > target.settings.max_message_bytes
 
 
 class Forwarded(NamedTuple):

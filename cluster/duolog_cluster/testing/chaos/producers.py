@@ -23,6 +23,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.transactions.pure.coordinator import PartitionTransactions
 from kbroker.transactions.pure.state_records import State
 
+from ...operations.topic_settings import TopicSettings
 from ..faults.exchange import Connection, Exchange, Partition
 from ..member import CHAOS_CLIENT_ID
 from ..observation.findings import Findings
@@ -181,9 +182,7 @@ class ProducerChaos:
             if self._context.inject(exchange, "batch", topic, {"gap"}):
                 self._markers_left[topic] = _MAX_MARKERS
             known = exchange.broker.control.image.topics.get(topic)
-            is_compacted = known is not None and "compact" in known.configs.get(
-                "cleanup.policy", ""
-            )
+            is_compacted = known is not None and TopicSettings(known.configs).is_compacted
             optional = [
                 x for x in (*_COPIES, "aborted-input") if not (is_compacted and x == "null-key")
             ]
