@@ -1,4 +1,4 @@
-"""Parses the JSON Lines that the module `record_lines` describes.
+"""Parses the JSON Lines that the module `record_lines` describes, and those of kcat and rpk.
 
 It works on one field of many lines at a time, so that most of the work runs in C.
 """
@@ -7,17 +7,24 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections import Counter
 from contextlib import suppress
-from itertools import islice, repeat
+from dataclasses import dataclass
+from itertools import batched, islice, repeat
 from typing import Any, Final, NamedTuple
 
 from duolog import Error
 
 Headers = tuple[tuple[str, bytes | None], ...]
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "headers", "partition", "timestamp")
-_INFORMATION: Final = ("topic", "offset", "transaction", "key_decoded", "value_decoded")
-"""Fields that a reader ignores."""
+_INFORMATION: Final = ("topic", "offset", "transaction", "cluster", "key_decoded", "value_decoded")
+"""Fields that are not part of the record."""
+_DAMAGED_BY_RPK: Final = re.compile(
+    r'(?<!\\)\\ufffd.*"timestamp":-?\d+,"partition":\d+,"offset":\d+}'
+)
+_CONVERT: Final = "if the file is not UTF-8, convert it, for example with iconv"
+_EXPORT_AGAIN: Final = "export the records with `duolog consume --json-lines`"
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -31,14 +38,19 @@ class ParsedLines(NamedTuple):
     timestamps: list[int | None]
     names: set[str]
     """The fields that occur in any line."""
+    objects: list[dict[str, Any]]
 
 
-def parse_lines(lines: list[str]) -> ParsedLines:
+def parse_lines(lines: list[bytes], *, is_value_optional: bool = False) -> ParsedLines:
     """Parse lines without space around them. Raises Error that names a wrong field."""
     objects = _objects_of(lines)
     names = _names_in("a line", objects, _FIELDS, _INFORMATION)
-    if [fields for fields in objects if "value" not in fields and "value_base64" not in fields]:
-        raise Error('the field "value" is missing; for a tombstone, use "value": null')
+    lacking = [x for x in objects if "value" not in x and "value_base64" not in x]
+    if lacking and not is_value_optional:
+        raise Error(
+            'the field "value" is missing; for a tombstone, use "value": null, or add --tombstones '
+            "for an export of rpk, which leaves it out"
+        )
 
     listed = _column(objects, names, "headers")
     return ParsedLines(
@@ -48,18 +60,52 @@ def parse_lines(lines: list[str]) -> ParsedLines:
         partitions=_number_column(objects, names, "partition", 2**31),
         timestamps=_number_column(objects, names, "timestamp", 2**63),
         names=names,
+        objects=objects,
     )
 
 
-def _objects_of(lines: list[str]) -> list[Any]:
+def _objects_of(lines: list[bytes]) -> list[Any]:
+    texts = [line.decode(errors="surrogateescape") for line in lines]
     try:
-        scanned = list(map(_decoder.raw_decode, lines))
-        if [end for _, end in scanned] != list(map(len, lines)):
-            list(map(_decoder.decode, lines))  # raises for the text after an object
+        scanned = list(map(_decoder.raw_decode, texts))
+        if [end for _, end in scanned] != list(map(len, texts)):
+            list(map(_decoder.decode, texts))  # raises for the text after an object
     except (ValueError, RecursionError) as error:
         reason = str(error).replace("line 1 column", "column")
+        if texts == ["{"]:
+            reason = "convert the file with `jq -c .`, or give rpk `--pretty-print=false`"
         raise Error(f"each line must be one complete JSON object: {reason}") from error
-    return [fields for fields, _ in scanned]
+
+    objects = [fields for fields, _ in scanned]
+    joined = b"\n".join(lines)
+    if b"\\ufffd" in joined and any(map(_DAMAGED_BY_RPK.search, texts)):
+        raise Error(f"rpk has replaced binary data by \\ufffd: {_EXPORT_AGAIN}")
+    return list(map(_from_kcat, objects)) if b'"payload"' in joined else objects
+
+
+def _from_kcat(fields: Any) -> Any:
+    """Convert a line of `kcat -J`, whose strings have the record's raw bytes. Others stay."""
+    if not isinstance(fields, dict) or "payload" not in fields or "value" in fields:
+        return fields
+    if decoded := [name for name in fields if name.endswith(("_schema_id", "_error"))]:
+        raise Error(f"{decoded[0]} shows that kcat has decoded the record: {_EXPORT_AGAIN}")
+
+    def raw(text: Any) -> Any:
+        with suppress(AttributeError, UnicodeError):
+            return text.encode(errors="surrogateescape")
+        return text
+
+    # kcat lists names and values in turn, or maps each name to its values.
+    listed = fields.pop("headers", None) or []
+    if isinstance(listed, dict) and all(isinstance(x, list) for x in listed.values()):
+        listed = [part for name, values in listed.items() for x in values for part in (name, x)]
+    if not isinstance(listed, list) or len(listed) % 2:
+        raise _wrong("headers", listed, "a list of names and values, as kcat writes it")
+    pairs = batched(listed, 2, strict=True)
+    fields["headers"] = [{"name": name, "value": raw(value)} for name, value in pairs]
+    fields |= {"key": raw(fields.get("key")), "value": raw(fields.pop("payload"))}
+    fields.setdefault("timestamp", fields.get("ts"))
+    return {name: value for name, value in fields.items() if name not in ("ts", "tstype", "broker")}
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -70,11 +116,30 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-_decoder: Final = json.JSONDecoder(object_pairs_hook=_object)
+@dataclass(slots=True)
+class _Number:
+    """A number whose digits a float would change."""
+
+    text: str
+
+
+def _number(text: str) -> float | _Number:
+    return number if repr(number := float(text)) == text else _Number(text)
+
+
+_decoder: Final = json.JSONDecoder(object_pairs_hook=_object, parse_float=_number)
+
+
+def _json_of(value: Any) -> str:
+    with suppress(TypeError):  # the library's encoder is much faster, but can't write a `_Number`
+        return _encode(value)
+    if isinstance(value, dict):
+        return "{" + ",".join([f"{_encode(key)}:{_json_of(x)}" for key, x in value.items()]) + "}"
+    return value.text if isinstance(value, _Number) else f"[{','.join(map(_json_of, value))}]"
 
 
 def _wrong(name: str, value: object, wanted: str) -> Error:
-    return Error(f"{name} must be {wanted}, not {json.dumps(value)[:80]}")
+    return Error(f"{name} must be {wanted}, not {_json_of(value)[:80]}")
 
 
 def _names_in(
@@ -99,10 +164,12 @@ def _headers_column(listed: list[Any]) -> list[Headers]:
         if headers is not None and not isinstance(headers, list):
             raise _wrong("headers", headers, 'a list of {"name": ..., "value": ...}')
     objects = [header for headers in listed if headers for header in headers]
-    fields = _names_in("a header", objects, ("name", "value", "value_base64"))
+    fields = _names_in("a header", objects, ("name", "value", "value_base64"), ignored=("key",))
+    if "key" in fields:  # rpk's word for it
+        objects = [{"name": header.get("key")} | header for header in objects]
 
     names = []
-    for name in _bytes_column(objects, fields, "name"):
+    for name in _bytes_column(objects, fields | {"name"}, "name"):
         if name is None:
             raise _wrong("the name of a header", None, "a string")
         names.append(name.decode())
@@ -124,16 +191,18 @@ def _bytes(found: dict[str, Any], name: str) -> bytes | None:
         raise Error(f"{name} and {name}_base64 are mutually exclusive; remove one of them")
     name = f"{name}_base64" if is_binary else name
     text = found.get(name)
-    if text is None:
-        return None
+    if text is None or isinstance(text, bytes):
+        return text
     if isinstance(text, dict | list) and name in ("key", "value"):
-        text = _encode(text)
+        text = _json_of(text)
     if not isinstance(text, str):
         raise _wrong(name, text, "a string or null (use jq's tojson to convert JSON to a string)")
     try:
         return base64.b64decode(text, validate=True) if is_binary else text.encode()
+    except UnicodeEncodeError as error:
+        raise Error(f"{name} is not valid Unicode: {_CONVERT}") from error
     except ValueError as error:
-        raise _wrong(name, text, "base64" if is_binary else "valid Unicode") from error
+        raise _wrong(name, text, "base64") from error
 
 
 def _number_column(objects: list[Any], names: set[str], name: str, end: int) -> list[int | None]:

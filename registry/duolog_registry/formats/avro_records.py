@@ -41,9 +41,18 @@ def _read_symbol(symbol: str, writer: Any, reader: object) -> Any:
     return writer["names"][int(symbol[1:])]
 
 
+def _read_branch(wrapper: Json, writer: Any, reader: object) -> Any:
+    """Name the type of a union's value if `encode` would otherwise choose another branch."""
+    union, kind = writer["branch"]
+    value = wrapper["value"]
+    chosen, _ = _branch(union, load(_json_of(value), Decimal), "", is_default=False)
+    return value if chosen == _label(kind) else {kind.label: value}
+
+
 # fastavro's own logical types fail outside Python's ranges, so it gets this one in their place.
 LOGICAL_READERS.update({f"{kind}-text": _read_text for kind in ("int", "long", "bytes", "fixed")})
 LOGICAL_READERS["enum-symbol"] = _read_symbol
+LOGICAL_READERS["record-branch"] = _read_branch
 
 
 class Codec:
@@ -51,29 +60,34 @@ class Codec:
 
     def __init__(self, root: Type) -> None:
         self._root = root
-        self._schema = fastavro.parse_schema(_layout(root, set()))
+        self._schema = fastavro.parse_schema(_layout(root, set(), is_read=False))
+        self._read_schema = fastavro.parse_schema(_layout(root, set(), is_read=True))
 
     def decode(self, data: bytes) -> str:
         """Return a record as JSON."""
         stream = io.BytesIO(data)
         value = fastavro.schemaless_reader(
-            stream, self._schema, None, handle_unicode_errors="backslashreplace"
+            stream, self._read_schema, None, handle_unicode_errors="backslashreplace"
         )
         if stream.tell() < len(data):  # a binary number can look like the id of a schema
             raise ValueError(
                 f"the schema accounts for only {stream.tell()} of the record's {len(data)} bytes"
             )
-        try:
-            return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_characters)
-        except ValueError:
-            text = json.dumps(value, default=_characters)
-            return json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False)
+        return _json_of(value)
 
     def encode(self, text: str) -> bytes:
         """Return the bytes of a record that is given as JSON."""
         out = io.BytesIO()
         fastavro.schemaless_writer(out, self._schema, _datum(self._root, load(text, Decimal), ""))
         return out.getvalue()
+
+
+def _json_of(value: Any) -> str:
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_characters)
+    except ValueError:
+        text = json.dumps(value, default=_characters)
+        return json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False)
 
 
 def _characters(data: bytes) -> str:
@@ -85,10 +99,10 @@ def _label(kind: Type) -> str:
     return f"_.{kind.name}" if kind.name else kind.kind
 
 
-def _layout(kind: Type, seen: set[str]) -> Any:
+def _layout(kind: Type, seen: set[str], *, is_read: bool) -> Any:
     """Return a schema for fastavro that has only what decides the bytes."""
     if kind.kind == "union":
-        return [_layout(each, seen) for each in kind.inner]
+        return [_branch_layout(kind, branch, seen, is_read=is_read) for branch in kind.inner]
     if kind.name in seen:
         return _label(kind)
     found: Json = {"type": kind.kind}
@@ -97,7 +111,9 @@ def _layout(kind: Type, seen: set[str]) -> Any:
         found["name"] = _label(kind)
     if kind.kind == "record":
         fields = kind.fields.items()
-        found["fields"] = [{"name": n, "type": _layout(each.type, seen)} for n, each in fields]
+        found["fields"] = [
+            {"name": n, "type": _layout(each.type, seen, is_read=is_read)} for n, each in fields
+        ]
     elif kind.kind == "enum":
         # fastavro refuses the symbols of some imported schemas, so it gets their numbers.
         symbols = [f"_{index}" for index in range(len(kind.node["symbols"]))]
@@ -105,10 +121,38 @@ def _layout(kind: Type, seen: set[str]) -> Any:
     elif kind.kind == "fixed":
         found["size"] = kind.node["size"]
     elif kind.inner:
-        found["items" if kind.kind == "array" else "values"] = _layout(kind.inner[0], seen)
+        inner = _layout(kind.inner[0], seen, is_read=is_read)
+        found["items" if kind.kind == "array" else "values"] = inner
     if logical_type(kind):
         found |= {"logicalType": "text", "definition": kind.node}
     return found if len(found) > 1 else kind.kind
+
+
+def _branch_layout(union: Type, kind: Type, seen: set[str], *, is_read: bool) -> Any:
+    layout = _layout(kind, seen, is_read=is_read)
+    candidates = _exact_first(union)
+    earlier = candidates[: candidates.index(kind)]
+    if not (is_read and any(_may_take(other, kind) for other in earlier)):
+        return layout
+
+    # fastavro doesn't tell which branch it has read. A record with one field has the same bytes.
+    name = f"branch._{len(seen)}"
+    seen.add(f"/{name}")  # no type has such a name
+    wrapper = {"type": "record", "name": name, "fields": [{"name": "value", "type": layout}]}
+    return wrapper | {"logicalType": "branch", "branch": (union, kind)}
+
+
+def _may_take(other: Type, kind: Type) -> bool:
+    """Return False if `other` accepts the JSON of no value of `kind`."""
+    if "null" in (other.kind, kind.kind):
+        return False
+    if other.kind == kind.kind == "record":
+        return kind.fields.keys() <= other.fields.keys()
+    return _CONTAINERS.get(other.kind) is _CONTAINERS.get(kind.kind)
+
+
+def _exact_first(union: Type) -> list[Type]:
+    return sorted(union.inner, key=lambda kind: (kind.kind == "float", kind.kind == "double"))
 
 
 def _datum(kind: Type, value: Any, at: str, *, is_default: bool = False) -> Any:
@@ -174,8 +218,7 @@ def _scalar(kind: Type, value: Any) -> Any:
 
 def _branch(union: Type, value: Any, at: str, is_default: bool) -> Any:
     """Accept a plain value, and Avro's JSON encoding `{"TYPE": value}`."""
-    exact_first = sorted(union.inner, key=lambda t: (t.kind == "float", t.kind == "double"))
-    candidates = [(each, value) for each in exact_first]
+    candidates = [(each, value) for each in _exact_first(union)]
     if isinstance(value, dict) and len(value) == 1:
         candidates += [(each, value[each.label]) for each in union.inner if each.label in value]
     errors: list[str] = []

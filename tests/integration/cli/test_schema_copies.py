@@ -177,3 +177,33 @@ async def test_an_id_that_cannot_be_mapped_stops_the_copy(duolog, two):
     await duolog(*two.copy, "--ignore", "key-schema")
     assert {record.key for record in await two.other.records("u")} == {None, long_key}
     assert sorted((await duolog(*two.decode)).splitlines()) == ['{"cents": 1}', '{"cents": 2}']
+
+
+async def test_register_reads_the_form_of_the_rest_api(
+    duolog, two, tmp_path
+):
+    name, money, order = MONEY_AND_ORDER["PROTOBUF"]
+    for registry in two.source, two.target:
+        await register(registry, "money", money, "PROTOBUF")
+    await register(two.source, "t-value", order, "PROTOBUF", [SchemaReference(name, "money", 1)])
+    source, target = (
+        ("-r", duolog.cluster.schema_registry_url),
+        ("-r", two.other.schema_registry_url),
+    )
+    file = tmp_path / "schema.json"
+    file.write_text(await duolog("schema", "get", "t-value", "--json", *source))
+    assert "with the id 6" in await duolog("schema", "register", "u-value", str(file), *target)
+    assert "is compatible" in await duolog("schema", "check", "u-value", str(file), *target)
+
+    # Without a schemaType, the form means Avro, whatever the file's suffix.
+    file.write_text(json.dumps({"schema": avro("Order", item="string")}))
+    await duolog("schema", "register", "v-value", str(file), *target)
+    stored = json.loads(await duolog("schema", "get", "v-value", "--json", *target))
+    assert (stored.get("schemaType", "AVRO"), json.loads(stored["schema"])["name"]) == (
+        "AVRO",
+        "Order",
+    )
+
+    file.write_text('{"schema": {"type": "string"}}')
+    refusal = await duolog.fails("schema", "register", "w-value", str(file), *target)
+    assert '"schema" must be a string' in refusal

@@ -9,6 +9,7 @@ import pytest
 
 from duolog_registry.child_process import ChildFailedError
 from duolog_registry.errors import RegistryError
+from duolog_registry.formats.avro_schema import AvroSchema
 from duolog_registry.formats.protobuf_schema import ProtobufSchema
 from duolog_registry.schemas import Schema
 from duolog_registry.worker import Worker
@@ -175,3 +176,30 @@ async def test_the_trouble_of_the_worker_is_not_blamed_on_the_schema():
         os.kill(worker._process._process.pid, signal.SIGKILL)
         with pytest.raises(ChildFailedError, match="killed by SIGKILL"):
             await worker.call("text", Schema("AVRO", '"int"'), False)
+
+
+CREATED, DELETED = (record(name, id="int") for name in ("Created", "Deleted"))
+
+
+@pytest.mark.parametrize(
+    ("union", "data", "shown"),
+    [
+        (["null", CREATED, DELETED], b"\2\2", {"id": 1}),
+        (["null", CREATED, DELETED], b"\4\2", {"Deleted": {"id": 1}}),
+        ([{"type": "map", "values": "int"}, DELETED], b"\2\2", {"Deleted": {"id": 1}}),
+        ([CREATED, record("Paid", sum="int")], b"\2\2", {"sum": 1}),
+        (["int", "long"], b"\2\2", {"long": 1}),
+        (["int", "string"], b"\2\2a", "a"),
+        (["string", "bytes"], b"\2\2\xff", {"bytes": "\xff"}),
+        (["string", {"type": "enum", "name": "E", "symbols": ["A"]}], b"\2\0", {"E": "A"}),
+        (["float", "double"], b"\0\0\0\0\x3f", {"float": 0.5}),
+        (["long", {"type": "int", "logicalType": "date"}], b"\2\2", "1970-01-02"),
+    ],
+)
+def test_a_union_keeps_its_branch_through_json(union, data, shown):
+    event = record("Event", items={"type": "array", "items": union})
+    schema = AvroSchema(Schema("AVRO", json.dumps(event)))
+    stored = b"\2" + data + b"\0"
+    text = schema.decode(stored)
+    assert json.loads(text) == {"items": [shown]}
+    assert schema.encode(text, "") == stored

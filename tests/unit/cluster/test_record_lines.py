@@ -11,8 +11,9 @@ from duolog_cluster.operations.records.tables import RecordTable
 from duolog_protocol.batches.record_decoding import Record
 
 
-def entries_of(*lines):
-    return list(zip(*parse_lines(list(lines))[:5], strict=True))
+def entries_of(*lines, **options):
+    encoded = [line if isinstance(line, bytes) else line.encode() for line in lines]
+    return list(zip(*parse_lines(encoded, **options)[:5], strict=True))
 
 
 def test_random_records_return_unchanged():
@@ -54,8 +55,14 @@ def test_random_records_return_unchanged():
         ('{"value": "", "headers": [{"value": "b"}]}', "name of a header"),
         ('{"value": "", "partition": true}', "partition must be an integer"),
         ('{"value": "", "timestamp": "2024-01-01"}', "ms since 1970"),
+        (b'{"value": "caf\xe9"}', "iconv"),
+        ('{"payload": "a", "headers": ["h"]}', "list of names and values"),
+        ('{"payload": {"a": 1}, "value_schema_id": 7}', "kcat has decoded"),
+        ('{"payload": "a", "value": "b"}', "unknown field 'payload'"),
+        ('{"value":"\\ufffd","timestamp":1,"partition":0,"offset":2}', "rpk has replaced"),
+        ('{"topic":"t","value_size":3,"timestamp":1}', "unknown field 'value_size'"),
     ],
-    ids=range(15),
+    ids=range(21),
 )
 def test_a_wrong_line_is_refused(line, message):
     with pytest.raises(Error, match=message):
@@ -67,3 +74,29 @@ def test_an_object_as_value_becomes_its_json():
         b"[1]",
         '{"a":"é","b":9007199254740993}'.encode(),
     )
+
+
+def test_the_numbers_in_an_object_keep_their_digits():
+    value = '{"a":[1.234567890123456789,1.10,0.5],"b":{"c":1e400,"d":"1.10"},"e":null}'
+    assert entries_of(f'{{"value": {value}}}')[0][1] == value.encode()
+
+
+def test_lines_of_kcat_keep_their_raw_bytes():
+    start = b'{"topic":"t","partition":2,"offset":4,"tstype":"create","ts":9,"broker":1,'
+    assert entries_of(
+        start + b'"headers":["h","\xff","h",null],"key":"\xc3\xa9","payload":"\\u0000\xfe"}',
+        start + b'"headers":{"h":["a","b"]},"key":null,"payload":null}',
+    ) == [
+        (b"\xc3\xa9", b"\0\xfe", (("h", b"\xff"), ("h", None)), 2, 9),
+        (None, None, (("h", b"a"), ("h", b"b")), 2, 9),
+    ]
+
+
+def test_lines_of_rpk():
+    end = '"timestamp":9,"partition":2,"offset":4}'
+    full = '{"topic":"t","key":"k","value":"v","headers":[{"key":"h","value":"7"}],' + end
+    assert entries_of(full) == [(b"k", b"v", (("h", b"7"),), 2, 9)]
+    deletion = '{"topic":"t","key":"k",' + end
+    assert entries_of(deletion, is_value_optional=True) == [(b"k", None, (), 2, 9)]
+    with pytest.raises(Error, match="--pretty-print=false"):
+        entries_of("{")

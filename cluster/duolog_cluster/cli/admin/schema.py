@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from duolog_protocol.errors import Error
-from duolog_registry.schemas import MAX_SCHEMA_BYTES
+from duolog_registry.schemas import MAX_SCHEMA_BYTES, request_in
 from duolog_runtime.settings.text_files import read_small_text
 
 from ...extras import require
@@ -68,13 +68,13 @@ def _parser() -> argparse.ArgumentParser:
             meaning = f"schema version (default: {default})"
             add("version", nargs="?", type=int, metavar="VERSION", help=meaning)
         if name in ("register", "check"):
-            add("file", metavar="FILE", help="file containing the schema")
+            add("file", metavar="FILE", help='file with the schema, or with {"schema": ...}')
             add(
                 "--type",
                 type=str.upper,
                 choices=["AVRO", "JSON", "PROTOBUF"],
-                help="schema type (default: PROTOBUF for .proto files, JSON for .json files, "
-                "otherwise AVRO)",
+                help="schema type (default: that of the registry's form, PROTOBUF for .proto "
+                "files, JSON for other .json files, otherwise AVRO)",
             )
             add(
                 "--reference",
@@ -114,16 +114,18 @@ async def _get(registry: Remote, options: argparse.Namespace) -> tuple[Any, str]
 
 
 def _schema(options: argparse.Namespace) -> dict[str, Any]:
-    kind = options.type or _TYPES.get(os.path.splitext(options.file)[1].lower(), "AVRO")
+    text = read_small_text("FILE", options.file, MAX_SCHEMA_BYTES)
+    suffix = os.path.splitext(options.file)[1].lower()
+    request = request_in(text) or {"schema": text, "schemaType": options.type or _TYPES.get(suffix)}
+    kind = request.get("schemaType") or options.type or "AVRO"
+    if options.type not in (None, kind):
+        raise Error(f"{options.file} has the schemaType {kind}, so leave out --type {options.type}")
+
     references = [
         {"name": name, "subject": subject, "version": int(x) if x.isdecimal() else x}
         for name, subject, x in options.reference
     ]
-    return {
-        "schema": read_small_text("FILE", options.file, MAX_SCHEMA_BYTES),
-        "schemaType": kind,
-        "references": references,
-    }
+    return request | {"schemaType": kind, "references": references or request.get("references", [])}
 
 
 async def _register(registry: Remote, options: argparse.Namespace) -> tuple[Any, str]:

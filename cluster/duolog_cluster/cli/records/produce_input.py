@@ -181,26 +181,25 @@ class InputReader:
         return records, None
 
     def _json_records(self, labels: list[int], contents: list[bytes]) -> _Outcome:
-        with suppress(Error):
+        with suppress(Error, RecursionError):
             return self._parsed(labels, contents), None
 
         # The error of many lines doesn't tell which is the first wrong one.
         for at, label in enumerate(labels):
             try:
                 self._parsed([label], [contents[at]])
-            except Error as error:
+            except (Error, RecursionError) as problem:
+                error = problem if isinstance(problem, Error) else Error("it is nested too deeply")
                 return self._parsed(labels[:at], contents[:at]), _WrongLine(label, error)
         raise AssertionError(f"no line from {self.place_of(labels[0])} on is wrong by itself")
 
     def _parsed(self, labels: list[int], contents: list[bytes]) -> RecordColumns:
         """Return the records of lines of --json-lines, without the empty ones. Raises Error."""
         form = self._form
-        try:
-            texts = [content.decode().strip() for content in contents]
-        except UnicodeDecodeError:
-            raise Error("the line is not UTF-8: convert the file, for example with iconv") from None
-        labels = list(compress(labels, texts))
-        keys, values, headers, partitions, timestamps, names = parse_lines([*filter(None, texts)])
+        lines = list(map(bytes.strip, contents))
+        labels = list(compress(labels, lines))
+        parsed = parse_lines([*filter(None, lines)], is_value_optional=form.has_tombstones)
+        keys, values, headers, partitions, timestamps, names, _ = parsed
         self._has_decoded |= not names.isdisjoint(("key_decoded", "value_decoded"))
 
         if form.key is not None:

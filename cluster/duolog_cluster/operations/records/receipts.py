@@ -21,7 +21,11 @@ from duolog.values import OffsetSpec
 from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.errors import TopicAlreadyExistsError, UnknownTopicOrPartitionError
+from duolog_protocol.errors import (
+    InvalidReplicationFactorError,
+    TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
+)
 
 from ..own_state import RECEIPTS_TOPIC
 from ..resets import offsets_at
@@ -185,10 +189,17 @@ def transactional_id(source_id: str, target: str | None) -> str:
 async def create_receipts_topic(admin: Brokers) -> None:
     """Create the topic if it is missing. Raises Error."""
     if await _has_topic(admin):
-        return
-    replicas = min(len((await admin.describe_cluster()).brokers), 3)
-    with suppress(TopicAlreadyExistsError):
-        await admin.create_topics(NewTopic(RECEIPTS_TOPIC, 1, replicas, topic_configs=_SETTINGS))
+        return None
+
+    async def create(replicas: int) -> None:
+        with suppress(TopicAlreadyExistsError):
+            await admin.create_topics(NewTopic(RECEIPTS_TOPIC, 1, replicas, None, _SETTINGS))
+
+    # A stopped broker is not listed, but it can get a replica.
+    for replicas in 3, 2:
+        with suppress(InvalidReplicationFactorError):
+            return await create(replicas)
+    return await create(1)
 
 
 async def _has_topic(admin: Brokers) -> bool:
