@@ -7,17 +7,19 @@ logged-in user reaches the cluster.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
-from duolog import Error
+from duolog import TopicPartition, ZkClient
 from duolog.admin.batches import Brokers
 from duolog.brokers.pure.cluster_metadata import TopicInfo
+from duolog_cluster.operations.name_patterns import matching
 from duolog_cluster.operations.plans import ChangePlan
 from duolog_cluster.operations.records.scan import Leftovers
+from duolog_cluster.operations.samples import Offsets
 from duolog_registry.schemas import Json
 
 from .child import Child
@@ -32,6 +34,8 @@ class Arguments:
     """The parameters and the body of a request. A wrong value raises an HTTP error."""
 
     values: Json
+    details: Json = field(default_factory=dict, kw_only=True)
+    """What the response to a change tells the page, besides the plan. See `changes`."""
 
     def get[T](self, name: str, kind: type[T]) -> T:
         """Return a value; a missing one is empty."""
@@ -55,19 +59,6 @@ class Arguments:
             return int(text)
         raise web.HTTPBadRequest(text=f"{name} must be an integer up to {highest}")
 
-    def shown[T](self, name: str, kind: type[T]) -> T | None:
-        """Return a value that identifies what the page has shown; None if it sent none."""
-        return None if self.values.get(name) is None else self.get(name, kind)
-
-    async def apply(self, plan: ChangePlan) -> None:
-        """Apply a plan. If it has losses, the user must have typed the name of its subject."""
-        try:
-            await plan.apply(has_consent=self.get("confirm", str) == plan.subject)
-        except Error as error:
-            if notes := getattr(error, "__notes__", None):  # they say which steps were done
-                raise web.HTTPBadRequest(text=f"{error} ({'; '.join(notes)})") from error
-            raise
-
     def rows(self, name: str, *kinds: type, is_last_optional: bool = False) -> list[Any]:
         """Return a list of lists whose elements have these types."""
         found = self.get(name, list)
@@ -76,6 +67,23 @@ class Arguments:
             columns = ", ".join(each.__name__ for each in kinds)
             raise web.HTTPBadRequest(text=f"Each element of {name} must be [{columns}]")
         return found
+
+    def matching(self, noun: str, names: Iterable[str]) -> list[str]:
+        """Return the names that the argument `pattern` selects, which must be some."""
+        if matches := matching(names, self.text("pattern")):
+            return matches
+        text = f"No {noun} matches. * stands for any text; internal names are left out."
+        raise web.HTTPNotFound(text=text)
+
+    async def exact_offsets(self, resolve: Callable[[], Awaitable[Offsets]]) -> Offsets:
+        """Resolve a choice such as "the end" once, so that later records don't move it.
+
+        The dialog sends the fields of the details' `exact` back until the user edits the form.
+        """
+        rows = self.rows("offsets", str, int, int)
+        offsets = {TopicPartition(topic, n): at for topic, n, at in rows} or await resolve()
+        self.details["exact"] = {"offsets": [(*tp, at) for tp, at in offsets.items()]}
+        return offsets
 
     def pairs(self, name: str) -> list[tuple[str, str]]:
         """Return the lines `NAME=VALUE` of a text."""
@@ -104,6 +112,7 @@ class Call(Arguments):
     leftovers: Leftovers
     client: Json
     """Arguments of a further client that acts as the user."""
+    open_zk: Callable[[], Awaitable[ZkClient]]
 
     def require_known(self, *subjects: str) -> None:
         """Raise an HTTP error if a list of groups would be empty only because it is unknown."""
@@ -125,3 +134,11 @@ class Call(Arguments):
 
 
 Handler = Callable[[Call], Awaitable[Any]]
+
+
+class Change(NamedTuple):
+    """A route that changes something. It only returns a plan, which `changes` applies."""
+
+    fields: str
+    """The names of all its arguments, separated by spaces."""
+    plan: Callable[..., Awaitable[ChangePlan]]

@@ -16,15 +16,16 @@ from aiohttp import web
 from duolog import AuthorizationError, Producer
 from duolog.admin.batches import MAX_BATCH_BYTES
 from duolog_cluster.operations.own_state import losses_of_writing
-from duolog_cluster.operations.plans import ChangePlan, require_unchanged
+from duolog_cluster.operations.plans import ChangePlan
 from duolog_cluster.operations.records.dead_letters import origin_of
 from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Found, Shown, format_of
+from duolog_cluster.operations.topic_plans import resolve_topics
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
 from duolog_registry.serde import Framed, framed
 
-from .calls import Call, Handler, pairs_of
-from .records import FULL_LENGTH, record_of
+from .calls import Call, Change, Handler, pairs_of
+from .records import FULL_LENGTH, record_of, record_premise
 from .rendering import WRITABLE, bytes_of, is_editable
 from .templates import Template
 
@@ -97,7 +98,6 @@ async def _draft(call: Call) -> Any:
         "value": await _copied_part(call, f"{topic}-value", found.record.value, value, found.value),
         "headers": "\n".join(_header_lines(found)),
         "origin": origin_of(found.record),
-        "time": found.record.timestamp,
     }
 
 
@@ -117,8 +117,8 @@ def _headers(call: Call, original: Found | None) -> list[tuple[str, bytes | None
     return found
 
 
-async def _produce(call: Call) -> Any:
-    """Store a record in the topic `to`, by default in `name`."""
+async def _produce(call: Call) -> ChangePlan:
+    """Plan to store a record in the topic `to`, by default in `name`."""
     topic = await call.topic("to" if call.get("to", str) else "name")
     partition = call.number("partition", -1)
     if partition != -1 and partition not in topic.partitions:
@@ -141,14 +141,20 @@ async def _produce(call: Call) -> Any:
         return bytes_of(text, style)
 
     key, value = await encoded("key"), await encoded("value")
+
+    async def send() -> None:
+        async with _producer(call) as producer:
+            stored = await producer.send_and_wait(
+                topic.name, value, key, None if partition == -1 else partition, headers=headers
+            )
+        call.details |= {"partition": stored.partition, "offset": stored.offset}
+
+    plan = ChangePlan(losses=losses_of_writing(topic.name))
+    await resolve_topics(call.brokers, plan, [topic.name])
     if original:
-        require_unchanged("the record", call.shown("time", int), original.record.timestamp)
-    await call.apply(ChangePlan(losses=losses_of_writing(topic.name)))
-    async with _producer(call) as producer:
-        stored = await producer.send_and_wait(
-            topic.name, value, key, None if partition == -1 else partition, headers=headers
-        )
-    return {"partition": stored.partition, "offset": stored.offset}
+        plan.premises |= await record_premise(call, original)
+    plan.add(topic.name, send)
+    return plan
 
 
 def _producer(call: Call) -> Producer:
@@ -161,4 +167,8 @@ def _producer(call: Call) -> Producer:
 
 
 READS: Final[dict[str, Handler]] = {"record/draft": _draft}
-WRITES: Final[dict[str, Handler]] = {"topic/produce": _produce}
+CHANGES: Final = {
+    "topic/produce": Change(
+        "name record to partition key keyFormat value valueFormat headers", _produce
+    )
+}

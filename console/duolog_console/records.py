@@ -11,6 +11,7 @@ from aiohttp import web
 
 from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
+from duolog_cluster.operations.plans import fingerprint_of
 from duolog_cluster.operations.records.scan import LEFTOVER_SECONDS, Query, Scan
 from duolog_cluster.operations.records.selection import Selection, View
 from duolog_cluster.operations.records.texts import Found
@@ -180,13 +181,19 @@ async def record_of(call: Call) -> Found:
     return found[0]
 
 
+async def record_premise(call: Call, found: Found) -> dict[str, object]:
+    """Return the premise that a record is still the one that a page shows."""
+    topic, record = await call.topic(), found.record
+    return {f"record {call.text('record')} of {topic.name!r}": (topic.topic_id, record.timestamp)}
+
+
 async def _record(call: Call) -> Any:
     found = await record_of(call)
     row = await asyncio.to_thread(_row, found, FULL_LENGTH, FULL_LENGTH // _MAX_HEADERS)
     for name, data in ("key", found.record.key), ("value", found.record.value):
         if data is not None:
             row[name]["hex"] = data[:_HEX_BYTES].hex()
-    return row
+    return row | {"fingerprint": fingerprint_of(await record_premise(call, found))}
 
 
 async def _part(call: Call) -> Any:

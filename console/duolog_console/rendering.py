@@ -52,6 +52,10 @@ def is_editable(data: bytes, text: str, style: str) -> bool:
     return style not in ("text", "JSON") or line_ends <= {"\n"} or line_ends == {"\r\n"}
 
 
+def _refuse_constant(word: str) -> None:
+    raise ValueError(f"JSON has no number {word}")
+
+
 def bytes_of(text: str, style: str) -> bytes | None:
     """Return the bytes of a text from a form. Raises an HTTP error."""
     try:
@@ -65,7 +69,7 @@ def bytes_of(text: str, style: str) -> bytes | None:
             case "msgpack":
                 return bytes(msgpack.packb(json.loads(text)))
             case "JSON":
-                json.loads(text)
+                json.loads(text, parse_constant=_refuse_constant)
         return text.encode()
     except (ValueError, OverflowError, RecursionError) as error:
         raise web.HTTPBadRequest(text=f"The text cannot be stored as {style}: {error}") from error

@@ -1,25 +1,25 @@
 """The console's API for Resend, which copies the records of a list step by step.
 
-Each step has its own plan. The page first takes all steps without writing, to count the records and
-collect the warnings. A step that writes stores receipts, so repeating it is harmless.
+Each step has its own plan. The page first asks for all of these plans, to count the records and
+collect the warnings in one fingerprint. A step stores receipts, so repeating it is harmless.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from aiohttp import web
 
 from duolog_cluster.operations.own_state import losses_of_writing
-from duolog_cluster.operations.plans import ChangePlan
+from duolog_cluster.operations.plans import ChangePlan, Figure
 from duolog_cluster.operations.records.copy_planner import CopyPlanner, CopyTally, read_facts
 from duolog_cluster.operations.records.copy_routes import CopyOptions
 from duolog_cluster.operations.records.copying import copier_of
 from duolog_cluster.operations.records.scan import PARTITIONS_PER_STEP, Query, Scan
 from duolog_cluster.operations.records.selection import Selection
-from duolog_registry.schemas import Json
+from duolog_cluster.operations.topic_plans import resolve_topics
 
-from .calls import Call, Handler
+from .calls import Call, Change
 from .records import rows_of, start_ms_of, unread_of, view_of
 
 _RECORDS_PER_STEP: Final = 2000
@@ -46,11 +46,8 @@ async def _options_of(call: Call) -> CopyOptions:
     )
 
 
-async def _step(call: Call, *, may_write: bool) -> Json:
-    """Plan the next records of a list, the oldest first, and send them.
-
-    If the plan has a warning that the request doesn't list as `accepted`, the step sends nothing.
-    """
+async def _step(call: Call) -> ChangePlan:
+    """Plan to send the next records of a list, the oldest first."""
     source = (await call.topic()).name
     options = await _options_of(call)
     selection = Selection(call.schemas.serde, call.child, await view_of(call, 0))
@@ -68,42 +65,33 @@ async def _step(call: Call, *, may_write: bool) -> Json:
     planner = CopyPlanner(call.brokers, await read_facts(call.brokers, source), options)
     await planner.start()
     await planner.add(records)
-    plan, tally = await planner.plan(scan.reader.codecs), planner.tally
-    accepted = {tuple(row) for row in call.rows("accepted", str, str)}
-    is_held = may_write and any((x.kind, x.topic) not in accepted for x in plan.warnings)
+    copy = await planner.plan(scan.reader.codecs)
 
-    if may_write:
-        losses = [loss for name in planner.targets for loss in losses_of_writing(name)]
-        await call.apply(ChangePlan(losses=losses))
-    if is_held:
-        tally, unread = CopyTally(), unread_of(call)
-    elif may_write and tally.count:
-        async with copier_of(planner, plan.codec, call.client | _TIMEOUTS) as copier:
-            await copier.send(records)
-            await copier.flush()
-        tally = copier.tally
+    def report(tally: CopyTally) -> None:
+        notes = list(selection.notes)
+        if tally.without_origin_count:
+            notes.append("Records without an origin are left out.")
+        notes += [f"Records for the missing topic {x} are left out." for x in tally.missing_origins]
+        call.details |= {"count": tally.count, "skipped": tally.earlier_count, "notes": notes}
 
-    notes = list(selection.notes)
-    if tally.without_origin_count:
-        notes.append("Records without an origin are left out.")
-    notes += [f"Records for the missing topic {x} are left out." for x in tally.missing_origins]
-    return {
-        "count": tally.count,
-        "skipped": tally.earlier_count,
-        "unread": rows_of(unread),
-        "notes": notes,
-        "warnings": [warning._asdict() for warning in plan.warnings],
-        "isHeld": is_held,
-    }
+    async def send() -> None:
+        if planner.tally.count:
+            async with copier_of(planner, copy.codec, call.client | _TIMEOUTS) as copier:
+                await copier.send(records)
+                await copier.flush()
+            report(copier.tally)
 
-
-async def _preview(call: Call) -> Any:
-    return await _step(call, may_write=False)
+    plan = ChangePlan()
+    await resolve_topics(call.brokers, plan, dict.fromkeys([source, *planner.targets]))
+    plan.losses += [loss for name in planner.targets for loss in losses_of_writing(name)]
+    for warning in copy.warnings:  # consent covers the same warning in later steps
+        text = f"{warning.evidence} {warning.remedy}"
+        plan.losses.append(Figure(text, key=(warning.kind, warning.topic)))
+    plan.add(options.target or source, send)
+    call.details["unread"] = rows_of(unread)
+    report(planner.tally)
+    return plan
 
 
-async def _resend(call: Call) -> Any:
-    return await _step(call, may_write=True)
-
-
-READS: Final[dict[str, Handler]] = {"topic/resend/preview": _preview}
-WRITES: Final[dict[str, Handler]] = {"topic/resend": _resend}
+_LIST_FIELDS: Final = "name from time search where format keyFormat"
+CHANGES: Final = {"topic/resend": Change(f"{_LIST_FIELDS} to toOrigin again unread sent", _step)}

@@ -18,13 +18,13 @@ class Schemas:
     """Reads the registry's topic at most once. Its methods can raise AuthorizationError."""
 
     def __init__(self, registry: Api, brokers: Brokers, worker: Worker) -> None:
-        self._registry, self._brokers, self._worker = registry, brokers, worker
+        self.registry, self._brokers, self._worker = registry, brokers, worker
         self._known: State | None = None
         self.serde = Serde(self, worker)
 
     async def state(self) -> State:
         """Return all subjects."""
-        self._known = self._known or await self._registry.state(self._brokers)
+        self._known = self._known or await self.registry.state(self._brokers)
         return self._known
 
     async def with_id(self, schema_id: int | str) -> Json:

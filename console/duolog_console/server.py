@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthenticationFailedError
+from duolog import AuthenticationFailedError, ZkClient
 from duolog_cluster.operations.cluster_state import reason_of
-from duolog_cluster.operations.plans import ConsentError, StateChangedError
+from duolog_cluster.operations.plans import StateChangedError
 from duolog_cluster.operations.records.scan import Leftovers, Scan
 from duolog_cluster.operations.records.selection import Selection
 from duolog_cluster.operations.server_controls import ServerControls
@@ -25,8 +25,20 @@ from duolog_registry.web.requests import BROKERS, Next, body_of
 from duolog_registry.web.site import Listener, listening
 from duolog_registry.worker import Worker
 
-from . import faults, groups, overview, producing, records, resending, topics, users, znodes
+from . import (
+    faults,
+    groups,
+    overview,
+    producing,
+    records,
+    resending,
+    subjects,
+    topics,
+    users,
+    znodes,
+)
 from .calls import Arguments, Call
+from .changes import PLAN_PREFIX, serve_change
 from .child import Child
 from .exports import Exports
 from .schemas import Schemas
@@ -36,10 +48,17 @@ _STATIC: Final = Path(__file__).parent / "static"
 _PAGES: Final = "broker|topics?|groups?|transactions|schemas?|security|znodes"
 _REGISTRY: Final = "/api/registry"
 _READS: Final = (
-    topics.READS | records.READS | producing.READS | groups.READS | users.READS | resending.READS
+    topics.READS | records.READS | producing.READS | groups.READS | users.READS | subjects.READS
 )
-WRITES: Final = topics.WRITES | producing.WRITES | resending.WRITES | groups.WRITES | users.WRITES
-_CHANGES: Final = {*WRITES, *znodes.WRITES, *faults.WRITES}
+CHANGES: Final = (
+    topics.CHANGES
+    | producing.CHANGES
+    | resending.CHANGES
+    | groups.CHANGES
+    | users.CHANGES
+    | subjects.CHANGES
+    | znodes.CHANGES
+)
 _NO_FAULTS: Final = (
     "Fault injection is only available in the demo and with `duolog up --faults --console`."
 )
@@ -98,15 +117,12 @@ class _Console:
         async def call(request: web.Request) -> web.StreamResponse:
             try:
                 result = await self._call(request)
-            except ConsentError as error:  # the dialog shows the loss, and asks for the word
-                fields = {"error_code": 428, "message": str(error), "confirm": error.subject}
-                return web.json_response(fields, status=428)
             except (StateChangedError, BadVersionError) as error:
                 raise web.HTTPConflict(text=str(error)) from error
             return result if isinstance(result, web.Response) else web.json_response(result)
 
         return [
-            *self._registry.routes(_REGISTRY),
+            *(route for route in self._registry.routes(_REGISTRY) if route.method == "GET"),
             web.get("/api/export/{ticket}", self._download, allow_head=False),
             web.post("/api/{name:[a-z/]+}", call),
             web.static("/static", _STATIC),
@@ -121,7 +137,7 @@ class _Console:
                 return web.json_response({})
             if not request.path.startswith(_REGISTRY):
                 return await handler(request)
-            visitor = self._visitor(request, is_change=request.method != "GET")
+            visitor = self._visitor(request, is_change=False)
             async with visitor.connect() as request[BROKERS]:
                 return await handler(request)
         except AuthenticationFailedError:
@@ -143,7 +159,8 @@ class _Console:
             return {"token": await self._visitors.log_in(credentials)}
         if name == "logout":
             return self._visitors.log_out(_token(request))
-        visitor = self._visitor(request, is_change=name in _CHANGES)
+        route = name.removeprefix(PLAN_PREFIX)
+        visitor = self._visitor(request, is_change=route in CHANGES or route in faults.WRITES)
         monitor = visitor.monitor
         if name == "session":
             return {"user": visitor.credentials.user, "isReadOnly": self._is_read_only}
@@ -152,8 +169,11 @@ class _Console:
             if name == "export/cancel":
                 export.end("cancelled")
             return export.progress()
-        if on_tree := znodes.READS.get(name) or znodes.WRITES.get(name):
-            return await on_tree(await visitor.tree(given.get("identity", str)), given)
+        if name in znodes.READS or route in znodes.CHANGES:
+            tree = await visitor.tree(given.get("identity", str))
+            if name in znodes.READS:
+                return await znodes.READS[name](tree, given)
+            return await serve_change(CHANGES[route], given, tree.zk, is_preview=route != name)
         if verb := faults.WRITES.get(name):
             if self._faults is None:
                 raise web.HTTPNotFound(text=_NO_FAULTS)
@@ -174,7 +194,9 @@ class _Console:
 
     async def _call_brokers(self, request: web.Request, visitor: Visitor, given: Arguments) -> Any:
         name, monitor = request.match_info["name"], visitor.monitor
-        handler = _READS.get(name) or WRITES.get(name)
+        handler, route = _READS.get(name), name.removeprefix(PLAN_PREFIX)
+        if route in CHANGES:
+            handler = partial(serve_change, CHANGES[route], is_preview=route != name)
         if name == "export":
             handler = partial(self._exports.prepare, token=_token(request))
         if handler is None:
@@ -183,16 +205,27 @@ class _Console:
             raise web.HTTPServiceUnavailable(
                 text=f"No broker is responding: {reason_of(monitor.failure)}"
             )
+
+        async def open_zk() -> ZkClient:
+            return (await visitor.tree("")).zk
+
         async with visitor.connect() as brokers:
-            schemas = Schemas(self._registry, brokers, self._worker)
-            client = self._logins.arguments(visitor.credentials)
-            result = await handler(
-                Call(given.values, brokers, monitor, schemas, self._child, self._leftovers, client)
+            call = Call(
+                given.values,
+                brokers,
+                monitor,
+                Schemas(self._registry, brokers, self._worker),
+                self._child,
+                self._leftovers,
+                self._logins.arguments(visitor.credentials),
+                open_zk,
             )
-        if name in ("user/set", "user/delete"):
-            self._visitors.log_out_user(given.text("name"))
-        if name in WRITES and not (name == "topic/resend" and result["unread"]):
-            await monitor.refresh()
+            result = await handler(call)
+        if name in CHANGES and result.status == web.HTTPOk.status_code:
+            if name in ("user/set", "user/delete"):
+                self._visitors.log_out_user(given.text("name"))
+            if not call.details.get("unread"):  # Resend has further steps
+                await monitor.refresh()
         return result
 
     async def _download(self, request: web.Request) -> web.StreamResponse:

@@ -1,9 +1,10 @@
-"""The console's API for topics, their settings and the versions of their schemas."""
+"""The console's API for topics and their settings."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Container
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
@@ -13,15 +14,16 @@ from duolog.brokers.pure.cluster_metadata import TopicInfo
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
 from duolog_cluster.operations.health.availability import Availability
-from duolog_cluster.operations.name_patterns import matching
-from duolog_cluster.operations.plans import require_unchanged
+from duolog_cluster.operations.plans import ChangePlan, fingerprint_of
+from duolog_cluster.operations.resets import offsets_at
 from duolog_cluster.operations.topic_plans import (
-    ShownIds,
     plan_alteration,
     plan_creation,
     plan_deletion,
     plan_purge,
+    topic_premise,
 )
+from duolog_cluster.operations.topic_settings import read_topic_settings
 from duolog_cluster.operations.topics import (
     count_bound,
     replica_sizes,
@@ -31,7 +33,7 @@ from duolog_cluster.units import without_unit
 from duolog_registry.schemas import Json
 from duolog_registry.store import TOPIC as SCHEMAS_TOPIC
 
-from .calls import INT32_MAX, Call, Handler
+from .calls import INT32_MAX, Call, Change, Handler
 from .monitor import Monitor
 from .overview import partition_fields
 
@@ -82,10 +84,8 @@ async def _refusals(call: Call) -> Any:
     return call.monitor.refusals[:20]
 
 
-async def _matching(call: Call) -> list[Json]:
-    topics = call.monitor.reader.layout.topics
-    names = matching([name for name in topics if name[0] != "_"], call.text("pattern"))
-    return [{"name": name, "id": topics[name].topic_id} for name in names]
+def _setting_premise(topic: str, setting: str, value: str | None) -> dict[str, object]:
+    return {f"the setting {setting} of {topic!r}": value}
 
 
 async def _topic(call: Call) -> Any:
@@ -94,10 +94,7 @@ async def _topic(call: Call) -> Any:
     verdicts = monitor.verdicts()
     (summary,) = _summaries(monitor, verdicts, topic.name)
     summary["refusals"] = [each for each in monitor.refusals if each["topic"] == topic.name][:3]
-    summary["topic_id"] = topic.topic_id
-    summary["ends"] = [
-        (tp.partition, end) for tp, end in monitor.ends.items() if tp[0] == topic.name
-    ]
+    premises = topic_premise(topic.name, topic.topic_id)
     match call.get("tab", str):
         case "partitions":
             summary["traffic"] = monitor.traffic.points(topic.name)
@@ -112,6 +109,8 @@ async def _topic(call: Call) -> Any:
         case "settings":
             settings = (await call.brokers.describe_configs(topic.name))[topic.name]
             summary["settings"] = [{"name": n, **each._asdict()} for n, each in settings.items()]
+            for setting, current in settings.items():
+                premises |= _setting_premise(topic.name, setting, current.value)
         case "producers":
             summary["producers"] = await _producers(call, topic)
         case "groups":
@@ -124,7 +123,7 @@ async def _topic(call: Call) -> Any:
                 for name, group in monitor.reader.groups.items()
                 if name in readers or any(tp.topic == topic.name for tp in group.offsets)
             ]
-    return summary
+    return summary | {"fingerprint": fingerprint_of(premises)}
 
 
 async def _producers(call: Call, topic: TopicInfo) -> list[Json]:
@@ -147,30 +146,25 @@ async def _broker(call: Call) -> Any:
     return [{"name": name, **each._asdict()} for name, each in settings.items()]
 
 
-async def _create(call: Call) -> None:
+async def _create(call: Call) -> ChangePlan:
     counts = call.number("partitions", -1, INT32_MAX), call.number("replicas", -1, 2**15 - 1)
     settings = {name: without_unit(name, value) for name, value in call.pairs("settings")}
     topic = NewTopic(call.text("name"), *counts, topic_configs=settings)
-    await call.apply(await plan_creation(call.brokers, [topic]))
+    return await plan_creation(call.brokers, [topic])
 
 
-def _shown_topic(call: Call) -> ShownIds:
-    return {call.text("name"): call.shown("topic_id", str)}
-
-
-async def _alter(call: Call) -> None:
+async def _alter(call: Call) -> ChangePlan:
     name, setting = call.text("name"), call.text("setting")
     change = {setting: without_unit(setting, call.get("value", str).strip()) or None}
-    plan = await plan_alteration(call.brokers, _shown_topic(call), change)
-    if (old := call.shown("old_value", str)) is not None:
-        current = (await call.brokers.describe_configs(name))[name].get(setting)
-        require_unchanged(setting, old, current and current.value)
-    await call.apply(plan)
+    plan = await plan_alteration(call.brokers, [name], change)
+    current = await read_topic_settings(call.brokers, name)
+    plan.premises |= _setting_premise(name, setting, current.values.get(setting))
+    return plan
 
 
-async def _grow(call: Call) -> None:
+async def _grow(call: Call) -> ChangePlan:
     count = call.number("partitions", None, INT32_MAX)
-    await call.apply(await plan_alteration(call.brokers, _shown_topic(call), {}, count))
+    return await plan_alteration(call.brokers, [call.text("name")], {}, count)
 
 
 async def _stored_schemas(call: Call, names: Container[str]) -> str:
@@ -183,49 +177,36 @@ async def _stored_schemas(call: Call, names: Container[str]) -> str:
     return ""
 
 
-async def _delete(call: Call) -> None:
-    """Delete the topic `name`, or all of `shown`, which has names and ids."""
-    shown = dict(call.rows("shown", str, str)) or _shown_topic(call)
-    schemas = await _stored_schemas(call, shown)
-    await call.apply(await plan_deletion(call.brokers, shown, schemas=schemas))
+async def _delete(call: Call) -> ChangePlan:
+    if "pattern" in call.values:
+        topics = [name for name in await call.brokers.list_topics() if name[0] != "_"]
+        names = call.matching("topic", topics)
+    else:
+        names = [call.text("name")]
+    return await plan_deletion(call.brokers, names, schemas=await _stored_schemas(call, names))
 
 
-async def _empty(call: Call) -> None:
-    """Delete the records that the page has counted: those before its `ends`."""
+async def _empty(call: Call) -> ChangePlan:
     topic, chosen = await call.topic(), call.number("partition", -1)
     if chosen != -1 and chosen not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
     partitions = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
-    before = dict.fromkeys(partitions, OffsetSpec.LATEST)
-    if "ends" in call.values:
-        ends = dict(call.rows("ends", int, int))
-        require_unchanged("the list of partitions", True, all(x[1] in ends for x in partitions))
-        before = {tp: ends[tp.partition] for tp in partitions}
-    schemas = await _stored_schemas(call, [topic.name])
-    plan = await plan_purge(
-        call.brokers, before, shown_id=call.shown("topic_id", str), schemas=schemas
+    before = await call.exact_offsets(
+        partial(offsets_at, call.brokers, partitions, OffsetSpec.LATEST)
     )
-    await call.apply(plan)
-
-
-async def _differences(call: Call) -> Any:
-    subject = call.text("subject")
-    old, new = [await call.schemas.version(subject, call.number(each)) for each in ("old", "new")]
-    return await call.child.run("differences", old, new, what="The comparison")
+    return await plan_purge(call.brokers, before, schemas=await _stored_schemas(call, [topic.name]))
 
 
 READS: Final[dict[str, Handler]] = {
     "topics": _topics,
     "topic": _topic,
     "refusals": _refusals,
-    "topic/matching": _matching,
     "broker": _broker,
-    "schema/differences": _differences,
 }
-WRITES: Final[dict[str, Handler]] = {
-    "topic/create": _create,
-    "topic/alter": _alter,
-    "topic/grow": _grow,
-    "topic/empty": _empty,
-    "topic/delete": _delete,
+CHANGES: Final = {
+    "topic/create": Change("name partitions replicas settings", _create),
+    "topic/alter": Change("name setting value", _alter),
+    "topic/grow": Change("name partitions", _grow),
+    "topic/empty": Change("name partition offsets", _empty),
+    "topic/delete": Change("name pattern", _delete),
 }

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from functools import partial
+from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import quote
 
-from duolog import AclBinding, AclFilter, SecurityDisabledError
-from duolog_cluster.operations.access_plans import plan_acls, plan_password
+from aiohttp import web
 
-from .calls import Call, Handler
+from duolog import AclBinding, AclFilter, Error, SecurityDisabledError
+from duolog_cluster.operations.access_plans import (
+    plan_acl_deletion,
+    plan_acls,
+    plan_password,
+    plan_user_deletion,
+)
+from duolog_cluster.operations.plans import ChangePlan
+
+from .calls import Call, Change, Handler
 
 
 async def _users(call: Call) -> Any:
@@ -24,28 +33,48 @@ async def _acls(call: Call) -> Any:
     return {"isEnabled": True, "acls": [each._asdict() for each in found]}
 
 
-async def _set_password(call: Call, *, is_new: bool) -> None:
-    name, password = call.text("name"), call.text("password")
-    await call.apply(await plan_password(call.brokers, name, password, is_new=is_new))
+async def _stored_user(call: Call) -> dict[str, object]:
+    """Return the version of a user's znode, because Kafka's protocol can't tell namesakes apart."""
+    name = call.text("name")
+    if name not in await call.brokers.describe_users():
+        raise web.HTTPNotFound(text=f"user {name!r} does not exist, or is in sasl_users_file")
+    stat = None
+    with suppress(Error, web.HTTPError):
+        stat = await (await call.open_zk()).exists(f"/config/users/{quote(name, safe='')}")
+    return {f"the password of {name!r}": stat and stat.mzxid}
 
 
-async def _delete_user(call: Call) -> None:
-    await call.brokers.delete_user(call.text("name"))
+async def _create_user(call: Call) -> ChangePlan:
+    return await plan_password(call.brokers, call.text("name"), call.text("password"), is_new=True)
 
 
-async def _create_acl(call: Call) -> None:
-    await call.apply(plan_acls(call.brokers, [AclBinding(*map(call.text, AclBinding._fields))]))
+async def _set_password(call: Call) -> ChangePlan:
+    premise, password = await _stored_user(call), call.get("password", str)
+    plan = await plan_password(call.brokers, call.text("name"), password, is_new=False)
+    plan.premises |= premise
+    return plan
 
 
-async def _delete_acl(call: Call) -> None:
-    await call.brokers.delete_acls(AclFilter(**{n: call.text(n) for n in AclBinding._fields}))
+async def _delete_user(call: Call) -> ChangePlan:
+    plan = await plan_user_deletion(call.brokers, call.text("name"))
+    plan.premises |= await _stored_user(call)
+    return plan
+
+
+async def _create_acl(call: Call) -> ChangePlan:
+    return await plan_acls(call.brokers, [AclBinding(*map(call.text, AclBinding._fields))])
+
+
+async def _delete_acl(call: Call) -> ChangePlan:
+    selection = AclFilter(**{name: call.text(name) for name in AclBinding._fields})
+    return await plan_acl_deletion(call.brokers, selection)
 
 
 READS: Final[dict[str, Handler]] = {"users": _users, "acls": _acls}
-WRITES: Final[dict[str, Handler]] = {
-    "user/create": partial(_set_password, is_new=True),
-    "user/set": partial(_set_password, is_new=False),
-    "user/delete": _delete_user,
-    "acl/create": _create_acl,
-    "acl/delete": _delete_acl,
+CHANGES: Final = {
+    "user/create": Change("name password", _create_user),
+    "user/set": Change("name password", _set_password),
+    "user/delete": Change("name", _delete_user),
+    "acl/create": Change(" ".join(AclBinding._fields), _create_acl),
+    "acl/delete": Change(" ".join(AclBinding._fields), _delete_acl),
 }

@@ -10,8 +10,14 @@ def press(page, name):
     page.get_by_role("button", name=name, exact=True).last.press("Enter")
 
 
-def submit(page, opener, verb, **fields):
+def open_dialog(page, opener):
+    """Wait for the dialog, which appears when the server has sent its plan."""
     press(page, opener)
+    page.locator("dialog:modal form").wait_for()
+
+
+def submit(page, opener, verb, **fields):
+    open_dialog(page, opener)
     for name, value in fields.items():
         page.locator(f"{DIALOG} [name={name}]").fill(value)
     press(page, verb)

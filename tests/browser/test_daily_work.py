@@ -121,7 +121,7 @@ def test_send_a_record_again_and_edit_it(page, cluster):
 
 
 def test_resend_all_found_records_and_see_their_producer(page, url):
-    Http(url).post("/api/topic/create", {"name": "retries", "partitions": 1})
+    Http(url).change("topic/create", {"name": "retries", "partitions": 1})
     page.goto("/topic?name=orders&search=PAID")
     press(page, "Resend")
     page.get_by_label("To topic").fill("retries")
@@ -181,20 +181,19 @@ def test_the_life_of_a_subject(page, cluster):
 
     page.goto("/topic?name=_schemas&tab=settings")
     press(page, "Delete topic")
-    press(page, "Delete")
     shows(page, "loses 1 subject with 2 versions", DIALOG)
     page.keyboard.type("schemas\n")
     shows(page, "To confirm, type _schemas", DIALOG)
     page.goto("/schema?subject=typed-value")
     press(page, "Delete subject")
     page.get_by_label("Delete permanently").check()
+    press(page, "Delete")
     page.get_by_label("to confirm").fill("typed-value")
     press(page, "Delete")
     shows(page, "No schemas")
     assert registry.get("/subjects?deleted=true") == []
     page.goto("/topic?name=_schemas&tab=settings")
     press(page, "Delete topic")
-    press(page, "Delete")
     page.get_by_label("to confirm").fill("_schemas")
     press(page, "Delete")
     shows(page, "Show internal topics")

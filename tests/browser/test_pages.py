@@ -74,7 +74,7 @@ def test_the_life_of_a_topic(page, url):
     submit(page, "Create topic", "Create", name="new", settings="retention.ms = 7200000")
     page.get_by_label("Start").select_option("live")
     for value in ("first", "second"):
-        Http(url).post("/api/topic/produce", {"name": "new", "value": value})
+        Http(url).change("topic/produce", {"name": "new", "value": value})
         shows(page, value)
     shows(page, "2 records")
     page.goto("/topic?name=new&tab=settings&filter=7200000")
@@ -227,7 +227,7 @@ def test_a_user_without_rights_sees_and_changes_nothing(page):
 
 def test_a_killed_leader_is_replaced(page, capsys):
     with up_with_console("--brokers=3") as ready:
-        Http(ready["console_url"]).post("/api/topic/create", {"name": "t", "partitions": 1})
+        Http(ready["console_url"]).change("topic/create", {"name": "t", "partitions": 1})
         page.goto(ready["console_url"])
         shows(page, "healthy")
         leader = ".node:has([title='t-0: leader'])"

@@ -85,7 +85,7 @@ def test_a_resend_shows_its_count_and_its_warnings_first(page, cluster):
     press(page, "Resend")
     page.get_by_label("To topic").fill("t")
     press(page, "Send all")
-    shows(page, "Warning: t has up to", DIALOG)
+    shows(page, "t has up to", DIALOG)
     page.get_by_label("Return dead letters").check()
     press(page, "Send all")
     shows(page, "Either enter a topic, or return", DIALOG)
@@ -109,6 +109,7 @@ def test_topics_are_deleted_after_a_preview(page):
     press(page, "Delete by pattern")
     page.get_by_label("Pattern").fill("old-*")
     press(page, "Preview")
-    expect(page.locator(f"{DIALOG} td")).to_have_text(["old-1", "old-2"])
+    texts = ["This deletes topic old-1 with 2 records.", "This deletes topic old-2 with 0 records."]
+    expect(page.locator(f"{DIALOG} .plan p")).to_have_text(texts)
     press(page, "Delete")
     expect(page.locator("main td a")).to_have_text(["cut", "dead", "t"])

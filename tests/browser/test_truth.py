@@ -15,7 +15,7 @@ from duolog import (
     TopicPartition,
 )
 from duolog_cluster.testing import BlockingCluster
-from tests.browser.steps import DIALOG, press, shows, submit
+from tests.browser.steps import DIALOG, open_dialog, press, shows, submit
 from tests.harness.waits import pause
 from tests.harness.web_client import Http, console_of, record, up_with_console
 
@@ -96,7 +96,7 @@ def test_a_new_password_ends_the_sessions_and_a_new_user_replaces_nobody(page, s
     page.get_by_label("Password", exact=True).fill("red-tea")
     press(page, "Save")
     expect(page.locator("dialog")).to_have_count(0)
-    assert ann.post("/api/user/set", {"name": "ann", "password": "green-tea"})["error_code"] == 401
+    assert ann.change("user/set", {"name": "ann", "password": "green-tea"})["error_code"] == 401
 
 
 def test_a_subject_is_trimmed_and_its_deleted_version_can_be_read(page, cluster):
@@ -125,11 +125,12 @@ def test_groups_are_deleted_together_or_not_at_all(page, cluster):
             press(page, "Delete by pattern")
             page.get_by_label("Pattern").fill("test-*")
             press(page, "Preview")
-            press(page, "Delete")
             shows(page, "'test-b' has members", DIALOG)
             assert admin.list_consumer_group_offsets("test-a")
+        press(page, "Preview")
+        shows(page, "This deletes group test-b with 1 committed offset in orders.", DIALOG)
         press(page, "Delete")
-        shows(page, "Deleted 2 groups", "#toasts")
+        shows(page, "The groups were deleted", "#toasts")
         assert not admin.list_consumer_group_offsets("test-a")
 
 
@@ -215,7 +216,10 @@ def test_a_conflict_keeps_the_text(page, zk):
     zk.create("/shop", b"theirs")
     press(page, "Save")
     shows(page, "The znode now hastheirs", DIALOG)
+    press(page, "Save")  # a second Enter
+    expect(page.get_by_label("Replace it")).to_be_focused()
     assert zk.get("/shop")[0] == b"theirs"
+    page.get_by_label("Replace it").check()
     press(page, "Save")
     expect(page.locator("dialog")).to_have_count(0)
     assert zk.get("/shop")[0] == b"mine"
@@ -226,7 +230,7 @@ def test_a_dialog_deletes_only_what_it_has_shown(page, cluster):
     cluster.produce("scratch", b"test")
     page.goto("/topic?name=scratch&tab=settings")
     shows(page, "Records1")
-    press(page, "Empty topic")
+    open_dialog(page, "Empty topic")
     cluster.produce("scratch", b"real")
     press(page, "Delete records")
     shows(page, "were deleted", "#toasts")
@@ -240,7 +244,7 @@ def test_a_dialog_deletes_only_what_it_has_shown(page, cluster):
     shows(page, "deletes 1 of the 1 record", DIALOG)
     press(page, "Cancel")
 
-    press(page, "Delete topic")
+    open_dialog(page, "Delete topic")
     with BlockingAdmin(**cluster.client_settings()) as admin:
         admin.delete_topics("scratch")
     cluster.create_topic("scratch")

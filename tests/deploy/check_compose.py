@@ -164,7 +164,11 @@ def steps() -> Iterator[str]:
     yield records.verify()
     schema = {"schemaType": "PROTOBUF", "schema": "message A {}"}
     expect("id of a schema", post(8081, "/subjects/a/versions", **schema)["id"], 1)
-    expect("id in the console", post(8080, "/api/registry/subjects/a", **schema)["id"], 1)
+    expect(
+        "the subject in the console",
+        post(8080, "/api/plan/subject/delete", subject="a")["word"],
+        "",
+    )
     yield "the registry and the console serve"
 
     controller_id = json.loads(duolog("cluster describe --json"))["controller_id"]

@@ -29,6 +29,16 @@ class Http:
             self.response = response = connection.getresponse()
             return json.loads(response.read())
 
+    def change(self, route, values):
+        """Make a change in the console, with the fingerprint of its plan but no typed word."""
+        plan = self.post(f"/api/plan/{route}", values)
+        return self.apply(route, values, plan) if self.response.status == 200 else plan
+
+    def apply(self, route, values, plan):
+        """Send what a dialog sends after it has shown a plan."""
+        exact = plan["details"].get("exact", {})
+        return self.post(f"/api/{route}", values | exact | {"fingerprint": plan["fingerprint"]})
+
     def download(self, ticket):
         """Return the file of an export."""
         with closing(HTTPConnection(self.address, timeout=60)) as connection:

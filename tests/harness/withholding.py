@@ -45,7 +45,7 @@ PAGES = {
     "topic/ranges": [{"name": "orders", "from": "newest"}],
     "export": [{"name": "orders", "as": "jsonl"}],
     "group": [{"name": "billing"}],
-    "group/preview": [{"name": "billing", "to": "earliest"}],
+    "plan/group/reset": [{"name": "billing", "to": "earliest"}],
     "broker": [{"id": 1}],
     "schema/differences": [{"subject": "orders-value", "old": 1, "new": 1}],
 }

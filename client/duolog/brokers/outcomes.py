@@ -33,11 +33,14 @@ class Outcomes:
         self._is_write = is_write
         self._success_count = 0
         self._failures: list[tuple[str, Error]] = []
+        self._by_topic: dict[str, Error] = {}
 
-    def add(self, item: str, code: int, text: str | None = None) -> bool:
+    def add(self, item: str, code: int, text: str | None = None, *, topic: str = "") -> bool:
         """Record a broker's result, and return whether it is a success."""
         if code:
             self.fail(item, broker_error(code, text) if text else broker_error_about(code, item))
+            if topic:
+                self._by_topic[topic] = copy(self._failures[-1][1])
         else:
             self._success_count += 1
         return not code
@@ -57,9 +60,9 @@ class Outcomes:
         if not self._failures:
             return
         if len(self._failures) + self._success_count == 1:
-            item, error = self._failures[0]
-            if item:
-                vars(error)["_failures"] = {item: copy(error)}
+            _, error = self._failures[0]
+            if self._by_topic:
+                vars(error)["_by_topic"] = self._by_topic
             raise error
 
         failures = sorted(self._failures, key=lambda failure: _rank(failure[1]))
@@ -68,13 +71,13 @@ class Outcomes:
         worst.args = ("; ".join(dict.fromkeys(texts)),)
         has_changed = self._is_write and self._success_count > 0
         worst.definite = not has_changed and all(error.definite for _, error in failures)
-        vars(worst)["_failures"] = dict(self._failures)
+        vars(worst)["_by_topic"] = self._by_topic
         raise worst from failures[0][1].__cause__
 
 
-def failures_of(error: Error) -> dict[str, Error]:
-    """Return the error of each failed item; nothing if a request has failed as a whole."""
-    failures: dict[str, Error] = vars(error).get("_failures", {})
+def failures_by_topic(error: Error) -> dict[str, Error]:
+    """Return the error of each failed topic; nothing if a request has failed as a whole."""
+    failures: dict[str, Error] = vars(error).get("_by_topic", {})
     return failures
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from ipaddress import ip_network
 
-from duolog import AclBinding, Admin, Error
+from duolog import AclBinding, AclFilter, Admin, Error
 from duolog_protocol.broker import security_messages as sm
 from duolog_runtime.settings.problems import UsageError
 
@@ -21,24 +21,36 @@ def require_plain_name(noun: str, name: str) -> None:
         raise UsageError(noun, name, rule)
 
 
+async def _resolve_user(admin: Admin, plan: ChangePlan, user: str) -> bool:
+    """Return whether a user exists, and make the plan depend on that."""
+    # Only a request for this name also finds a user of the brokers' users file.
+    request = sm.DescribeUserScramCredentialsRequest((sm.UserName(user),))
+    response = await calls_of(admin).query(sm.DESCRIBE_USER_SCRAM_CREDENTIALS, request, None)
+    credentials = sorted(stored for result in response.results for stored in result.credentials)
+    plan.premises[f"user {user!r}"] = credentials
+    return bool(credentials)
+
+
 async def plan_password(admin: Admin, user: str, password: str, *, is_new: bool) -> ChangePlan:
     """Plan a user's password. With `is_new`, the user must not exist."""
-    if is_new:
-        require_plain_name("user name", user)
-        # Only a request for this name also finds a user of the brokers' users file.
-        request = sm.DescribeUserScramCredentialsRequest((sm.UserName(user),))
-        response = await calls_of(admin).query(sm.DESCRIBE_USER_SCRAM_CREDENTIALS, request, None)
-        if any(each.credentials for each in response.results):
-            raise Error(f"user {user!r} already exists: choose another name")
-    elif user != user.strip() and user not in await admin.describe_users():
-        require_plain_name("user name", user)
-
     plan = ChangePlan()
+    if not (user and await _resolve_user(admin, plan, user)):
+        require_plain_name("user name", user)
+    elif is_new:
+        raise Error(f"user {user!r} already exists: choose another name")
     plan.add(user, partial(admin.set_password, user, password), f"set the password of {user}")
     return plan
 
 
-def plan_acls(admin: Admin, bindings: Sequence[AclBinding]) -> ChangePlan:
+async def plan_user_deletion(admin: Admin, user: str) -> ChangePlan:
+    """Plan the deletion of a user's credentials."""
+    plan = ChangePlan(effects=[f"This deletes the credentials of {user}. The user's ACLs stay."])
+    await _resolve_user(admin, plan, user)
+    plan.add(user, partial(admin.delete_user, user), f"deleted {user}")
+    return plan
+
+
+async def plan_acls(admin: Admin, bindings: Sequence[AclBinding]) -> ChangePlan:
     """Plan new ACLs. Raises UsageError if one can match no request."""
     for binding in bindings:
         _check_acl(binding, is_apache=calls_of(admin).cluster().connections.is_apache)
@@ -46,6 +58,21 @@ def plan_acls(admin: Admin, bindings: Sequence[AclBinding]) -> ChangePlan:
     # In one request, the brokers add the denials first.
     plan = ChangePlan()
     plan.add("the ACLs", partial(admin.create_acls, bindings))
+    return plan
+
+
+async def plan_acl_deletion(admin: Admin, selection: AclFilter) -> ChangePlan:
+    """Plan the deletion of the ACLs that a filter selects now."""
+    bindings = await admin.describe_acls(selection)
+    if not bindings:
+        raise Error(f"{selection.principal} has no such ACL")
+    plan = ChangePlan()
+    for acl in bindings:
+        plan.effects.append(
+            f"This deletes the ACL that {'allows' if acl.permission == 'ALLOW' else 'denies'} "
+            f"{acl.principal} {acl.operation} on {acl.resource_type.lower()} {acl.resource_name}."
+        )
+    plan.add("the ACLs", partial(admin.delete_acls, bindings))
     return plan
 
 

@@ -15,14 +15,16 @@ from typing import Final
 from duolog import Admin, AuthorizationError, Error, OffsetAndMetadata, TopicPartition
 from duolog.admin.any_group import SHARE, find_share_group, positions
 from duolog.consumer.pure.finished_offsets import decoded
-from duolog.values import GroupDescription
+from duolog.values import GroupDescription, TransactionDescription
 from duolog.zk.trees import for_all
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import GroupIdNotFoundError, broker_error
 
-from .plans import ChangePlan, no_change, require_unchanged
+from .phrases import counted
+from .plans import ChangePlan, Figure, listed, no_change
 from .resets import by_topic
 from .samples import ANSWER_SECONDS, Offsets
+from .topic_plans import resolve_topics
 from .topics import require_partitions
 
 _SIMILARITY: Final = 0.85
@@ -70,40 +72,42 @@ async def _require_readable(admin: Admin, topics: Sequence[str]) -> None:
             await for_all(topics, require)
 
 
+async def _resolve_offsets(admin: Admin, plan: ChangePlan, name: str) -> Offsets:
+    """Return the offsets of a group. It has no id, so only they tell it from a namesake."""
+    offsets = await positions(admin, name)
+    plan.premises[f"group {name!r}"] = sorted(offsets.items())
+    return offsets
+
+
 async def plan_reset(
-    admin: Admin,
-    name: str,
-    offsets: Offsets,
-    *,
-    shown: Offsets | None = None,
-    is_copy: bool = False,
+    admin: Admin, name: str, offsets: Offsets, *, is_copy: bool = False
 ) -> ChangePlan:
-    """Plan new offsets for a group. `shown` has the old ones that the user has seen.
+    """Plan new offsets for a group.
 
     `is_copy` says that the offsets come from elsewhere, so that a new group is no surprise.
     """
-    group = await find_group(admin, name)
-    if group is not None:
-        _require_no_members(group)
+    plan, group = ChangePlan(), await find_group(admin, name)
     await require_partitions(admin, offsets)
-    await _require_readable(admin, list(by_topic(offsets)))
-
-    async def read_current() -> Offsets:
-        return {tp: at for tp, at in (await positions(admin, name)).items() if tp in offsets}
-
-    plan, current = ChangePlan(), await read_current()
-    require_unchanged(f"an offset of group {name!r}", shown, current)
-    plan.expect(f"an offset of group {name!r}", current, read_current)
+    await resolve_topics(admin, plan, sorted(by_topic(offsets)))
+    await _resolve_offsets(admin, plan, name)
     if group is None and not is_copy:
         plan.losses += await _similar_group(admin, name)
 
-    if group is not None and group.group_type == SHARE:
-        plan.add(name, partial(admin.alter_share_group_offsets, name, offsets))
-        return plan
-    old = await admin.list_consumer_group_offsets(name)
-    commits = {tp: _commit(old.get(tp), offset) for tp, offset in offsets.items()}
-    report = "" if group else f"created the group {name}, which did not exist"
-    plan.add(name, partial(admin.alter_consumer_group_offsets, name, commits), report)
+    async def reset() -> None:
+        # These checks come last, so that anybody can preview a reset while the consumers run.
+        if group is not None:
+            _require_no_members(group)
+        await _require_readable(admin, list(by_topic(offsets)))
+        if group is not None and group.group_type == SHARE:
+            await admin.alter_share_group_offsets(name, offsets)
+            return
+        old = await admin.list_consumer_group_offsets(name)
+        commits = {tp: _commit(old.get(tp), offset) for tp, offset in offsets.items()}
+        await admin.alter_consumer_group_offsets(name, commits)
+
+    text = f"This sets the offsets of group {name} in {counted(len(offsets), 'partition')}."
+    plan.effects.append(Figure(text, key=("reset", name, sorted(offsets.items()))))
+    plan.add(name, reset, "" if group else f"created the group {name}, which did not exist")
     return plan
 
 
@@ -121,8 +125,8 @@ async def _similar_group(admin: Admin, name: str) -> list[str]:
         return re.sub(r"[_.-]?\d+", "", text)
 
     # Names that differ only in their numbers are a series.
-    listed = [each.group_id for each in await admin.list_consumer_groups()]
-    others = {each.lower(): each for each in listed if letters(each) != letters(name)}
+    names = [each.group_id for each in await admin.list_consumer_groups()]
+    others = {each.lower(): each for each in names if letters(each) != letters(name)}
     return [
         f"Group {name!r} does not exist, but {others[match]!r} does. This creates a new group, "
         "and the other one stays where it is."
@@ -135,6 +139,10 @@ async def plan_group_deletion(admin: Admin, names: Sequence[str]) -> ChangePlan:
     plan = ChangePlan()
     for name in dict.fromkeys(names):
         _require_no_members(await _existing_group(admin, name))
+        offsets = await _resolve_offsets(admin, plan, name)
+        topics = f" in {listed(sorted(by_topic(offsets)))}" if offsets else ""
+        stored = counted(len(offsets), "committed offset")
+        plan.effects.append(f"This deletes group {name} with {stored}{topics}.")
         plan.add(name, partial(admin.delete_consumer_groups, name), f"deleted {name}")
     return plan
 
@@ -162,17 +170,21 @@ async def plan_offset_deletion(
     return plan
 
 
-async def plan_abort(
-    admin: Admin, transactional_id: str, shown_start_ms: int | None = None
-) -> ChangePlan:
+def transaction_premise(found: TransactionDescription) -> dict[str, object]:
+    """Return the premise that a transaction has not ended."""
+    return {f"the transaction of {found.transactional_id!r}": (found.state, found.start_time_ms)}
+
+
+async def plan_abort(admin: Admin, transactional_id: str) -> ChangePlan:
     """Plan to abort the open transaction of an id. A later one has another start time."""
     (found,) = await admin.describe_transactions(transactional_id)
-    is_open = found.state == "Ongoing"
-    start_ms = found.start_time_ms if is_open else None
-    require_unchanged(f"the transaction of {transactional_id!r}", shown_start_ms, start_ms)
-
-    plan = ChangePlan()
-    if is_open:
+    plan = ChangePlan(premises=transaction_premise(found))
+    if found.state == "Ongoing":
+        partitions = listed([f"{tp.topic}-{tp.partition}" for tp in sorted(found.partitions)])
+        plan.effects.append(
+            f"This fences the producer {transactional_id}, and discards all that its open "
+            f"transaction has written to {partitions}. The brokers don't count those records."
+        )
         report = f"ended the transaction of {transactional_id} and fenced its producer"
         plan.add(transactional_id, partial(admin.fence_producers, transactional_id), report)
     else:

@@ -1,35 +1,64 @@
 """The plan of a change, which the command and the console apply in the same way.
 
 A function `plan_*` resolves its arguments to exact things, checks all of them, and counts what the
-change would destroy beyond what its verb says. It changes nothing. `ChangePlan.apply` then needs
-the user's consent for those losses, and makes exactly the planned changes.
+change would destroy. It changes nothing. The user reads the plan's sentences, and consents by
+returning its fingerprint. The change is then planned again, and applied only if that fingerprint
+covers the new plan.
 
-Source: Terraform's saved plans, and `git push --force-with-lease`.
+A fingerprint is a set of short digests, one for each premise and sentence. So a refusal can name
+what has changed, and a page can vouch for a target before the user has typed the other arguments.
+
+Source: Terraform's saved plans, and HTTP's `If-Match`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from duolog_protocol.errors import Error
 
 _NAMED: Final = 20
 """Maximum number of things that a message lists."""
-
-
-class ConsentError(Error):
-    """A plan has losses that the user has not accepted. Nothing was changed."""
-
-    def __init__(self, subject: str, losses: Sequence[str]) -> None:
-        super().__init__(" ".join(losses))
-        self.subject = subject
+_DIGITS: Final = 10
+_GROWN_TWICE: Final = "++"
+"""Ends the digest of a figure that keeps growing. Without it, a busy topic couldn't be deleted."""
+_STILL_WRITTEN: Final = " It is still being written, so more than that can be lost."
 
 
 class StateChangedError(Error):
     """Something is no longer what the user was shown. Nothing was changed."""
+
+
+class Figure(str):
+    """A sentence with a number that can change while the user is deciding."""
+
+    __slots__ = ("extent", "key")
+    key: object
+    """Identifies the sentence whatever its number is."""
+    extent: object
+    """Changes if more would be lost, like the end offsets of a topic, but not if less would."""
+
+    def __new__(cls, text: str, *, key: object, extent: object = None) -> Self:
+        """Return the sentence `text`."""
+        figure = super().__new__(cls, text)
+        figure.key = key
+        figure.extent = extent
+        return figure
+
+
+class Review(NamedTuple):
+    """What the user must see of a plan. The sentences are indexed by digests of their keys."""
+
+    effects: dict[str, str]
+    losses: dict[str, str]
+    fingerprint: str
+    """Covers this plan, and all that the user has seen before."""
+    is_covered: bool
+    """Whether the user has already seen all of it."""
 
 
 class BatchAction(NamedTuple):
@@ -51,18 +80,26 @@ class ChangeStep(NamedTuple):
 
 @dataclass
 class ChangePlan:
-    """Checked steps, with what they destroy."""
+    """Checked steps, with what they destroy. Effects and losses are sentences, or a `Figure`."""
 
     steps: list[ChangeStep] = field(default_factory=list)
+    effects: list[str] = field(default_factory=list)
+    """What the verb itself destroys. Dialogs, previews and questions show it."""
     losses: list[str] = field(default_factory=list)
-    """Whole sentences. A plan without any needs no consent."""
-    conditions: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
-    """Each raises StateChangedError if a thing has changed while the user was deciding."""
+    """What is lost beyond that. Only this makes a command ask, or a dialog demand a typed word."""
+    premises: dict[str, object] = field(default_factory=dict)
+    """The identity or version of each target, by its name in messages, such as "topic 'a'"."""
 
     @property
     def subject(self) -> str:
         """The word that a user of the console types to consent."""
         return self.steps[0].subject if len(self.steps) == 1 else "yes"
+
+    @property
+    def short_fingerprint(self) -> str:
+        """One digest of the premises and figures, for the command line that ends a preview."""
+        figures = [text for text in self.effects + self.losses if isinstance(text, Figure)]
+        return _digest((self.premises, [(figure.key, figure.extent) for figure in figures]))
 
     def add(
         self, subject: str, act: Callable[[], Awaitable[object]] | BatchAction, report: str = ""
@@ -70,27 +107,39 @@ class ChangePlan:
         """Add a step. Consecutive steps with the same `BatchAction` share requests."""
         self.steps.append(ChangeStep(subject, act, report))
 
-    def expect(self, what: str, planned: object, read: Callable[[], Awaitable[object]]) -> None:
-        """Add the condition that `read` still returns the value on which the plan rests."""
+    def review(self, fingerprint: str = "") -> Review:
+        """Compare the plan with what the user has seen. Raises StateChangedError for a premise."""
+        seen = {part[:_DIGITS]: part[_DIGITS:] for part in fingerprint.split(".") if part}
+        current = {}
+        for thing, identity in self.premises.items():
+            key = _digest(thing)
+            current[key] = _digest(identity)
+            if seen.get(key, current[key]) != current[key]:
+                raise StateChangedError(
+                    f"{thing} has changed since it was shown, so nothing was done: look at it again"
+                )
 
-        async def compare() -> None:
-            require_unchanged(what, planned, await read())
+        effects: dict[str, str] = {}
+        losses: dict[str, str] = {}
+        for is_loss, texts, shown in (False, self.effects, effects), (True, self.losses, losses):
+            for text in texts:
+                figure = text if isinstance(text, Figure) else Figure(text, key=text)
+                key = _digest((is_loss, figure.key))
+                current[key] = _after_growth(seen.get(key), _digest(figure.extent))
+                shown[key] = text + _STILL_WRITTEN if current[key].endswith(_GROWN_TWICE) else text
 
-        self.conditions.append(compare)
+        parts = [key + value for key, value in (seen | current).items()]
+        is_covered = bool(fingerprint) and current.items() <= seen.items()
+        return Review(effects, losses, ".".join(parts) or _digest(None), is_covered)
 
-    async def apply(
-        self, *, has_consent: bool = False, on_done: Callable[[str], None] | None = None
-    ) -> None:
-        """Run the steps in order, and pass their reports to `on_done`.
+    async def apply(self, fingerprint: str, on_done: Callable[[str], None] | None = None) -> None:
+        """Run the steps in order if the fingerprint covers them, and pass on their reports.
 
-        Raises ConsentError, StateChangedError, or the error of the first step that fails. If there
-        are other steps, a note on that error lists those that were done and those that were not.
+        Raises StateChangedError, or the error of the first step that fails. If there are other
+        steps, a note on that error lists those that were done and those that were not.
         """
-        if self.losses:
-            if not has_consent:
-                raise ConsentError(self.subject, self.losses)
-            for condition in self.conditions:
-                await condition()
+        if not self.review(fingerprint).is_covered:
+            raise StateChangedError("this plan has not been shown, so nothing was done")
 
         start = 0
         while start < len(self.steps):
@@ -133,12 +182,22 @@ async def no_change() -> None:
     """Act for a step that only has a report."""
 
 
-def require_unchanged(what: str, shown: object, current: object) -> None:
-    """Raise StateChangedError unless a thing is as the user saw it. None means "not shown"."""
-    if shown is not None and shown != current:
-        raise StateChangedError(
-            f"{what} has changed since it was shown, so nothing was done: look at it again"
-        )
+def fingerprint_of(premises: dict[str, object]) -> str:
+    """Return the fingerprint with which a page vouches for the things that it shows."""
+    return ChangePlan(premises=premises).review().fingerprint
+
+
+def _digest(value: object) -> str:
+    return blake2b(repr(value).encode(), digest_size=_DIGITS // 2).hexdigest()
+
+
+def _after_growth(seen: str | None, extent: str) -> str:
+    """Return the digest of a figure's extent, with a plus sign for each time that it has grown."""
+    if seen is None:
+        return extent
+    if seen.startswith(extent) or seen.endswith(_GROWN_TWICE):
+        return seen
+    return f"{extent}{seen[_DIGITS:]}+"
 
 
 def listed(names: Sequence[str]) -> str:

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from duolog import Admin, Error, TopicPartition
-from duolog.values import OffsetSpec, TopicDescription
+from duolog.values import TopicDescription
 from duolog_protocol.broker import admin_messages as am
 from duolog_runtime.clocks import RealClock
 
 from .phrases import counted
-from .samples import Offsets, calls_of, count_offsets, read_offsets, read_resources
+from .plans import Figure
+from .record_counts import StoredRecords, read_stored
+from .samples import calls_of, read_offsets, read_resources
 from .topic_settings import CLEANUP_POLICY, TopicSettings
 from .topics import partitions_in, replica_sizes
 
@@ -45,24 +47,25 @@ async def losses_of_settings(
         return []
     names = [topic.name for topic in topics]
     resources = await read_resources(calls_of(admin), am.ResourceType.TOPIC, names)
-    sizes = _Sizes(admin)
     losses = []
+    stricter = {}
     for topic in topics:
         if (resource := resources[topic.name]).error_code:
             losses.append(f"The settings of {topic.name} are hidden, so it may lose records.")
             continue
         settings = {config.name: config for config in resource.configs}
-        old, new = _cleanup(settings, {}, source), _cleanup(settings, changes, source)
-        losses += await _losses(admin, topic, old, new, sizes)
+        limits = _new_limits(_cleanup(settings, {}, source), _cleanup(settings, changes, source))
+        if limits != _Limits():
+            stricter[topic.name] = limits
+
+    partitions = [tp for topic in topics if topic.name in stricter for tp in partitions_in(topic)]
+    sizes = {}
+    if any(limits.size_bytes is not None for limits in stricter.values()):
+        with suppress(Error):  # this needs a permission on the cluster
+            sizes = replica_sizes(await admin.describe_log_dirs())
+    for name, stored in (await read_stored(admin, partitions)).items():
+        losses += await _losses(admin, name, stored, stricter[name], sizes)
     return losses
-
-
-async def stored_ranges(admin: Admin, topic: TopicDescription) -> tuple[Offsets, Offsets] | None:
-    """Return the start and end offsets of a topic; None if a partition does not answer."""
-    partitions = partitions_in(topic)
-    starts = await read_offsets(calls_of(admin), partitions, OffsetSpec.EARLIEST)
-    ends = await read_offsets(calls_of(admin), partitions, OffsetSpec.LATEST)
-    return (starts, ends) if len(starts) == len(ends) == len(partitions) else None
 
 
 def _name_at(source: am.ConfigSource, name: str) -> str:
@@ -90,62 +93,69 @@ def _value(setting: am.DescribedConfig, changes: Changes, source: am.ConfigSourc
     return _DEFAULTS[setting.name]
 
 
-class _Sizes:
-    """Reads the sizes of all partitions when the first topic needs them."""
+class _Limits(NamedTuple):
+    """The limits that a change makes stricter."""
 
-    def __init__(self, admin: Admin) -> None:
-        self._admin = admin
-        self._sizes: dict[TopicPartition, list[int]] | None = None
-
-    async def of(self, partition: TopicPartition) -> int | None:
-        if self._sizes is None:
-            self._sizes = {}
-            with suppress(Error):  # this needs a permission on the cluster
-                self._sizes = replica_sizes(await self._admin.describe_log_dirs())
-        return max(self._sizes.get(partition, ()), default=None)
+    age_ms: int | None = None
+    size_bytes: int | None = None
+    compacts: bool = False
 
 
-def _is_stricter(new: int | None, old: int | None) -> bool:
-    return new is not None and (old is None or new < old)
+def _new_limits(old: TopicSettings, new: TopicSettings) -> _Limits:
+    def if_stricter(limit: int | None, earlier: int | None) -> int | None:
+        return limit if earlier is None or (limit is not None and limit < earlier) else None
+
+    return _Limits(
+        age_ms=if_stricter(new.retention_ms, old.retention_ms),
+        size_bytes=if_stricter(new.retention_bytes, old.retention_bytes),
+        compacts=new.is_compacted and not old.is_compacted,
+    )
 
 
 async def _losses(
-    admin: Admin, topic: TopicDescription, old: TopicSettings, new: TopicSettings, sizes: _Sizes
+    admin: Admin,
+    name: str,
+    stored: StoredRecords,
+    limits: _Limits,
+    sizes: Mapping[TopicPartition, list[int]],
 ) -> list[str]:
-    shortens = _is_stricter(new.retention_ms, old.retention_ms)
-    shrinks = _is_stricter(new.retention_bytes, old.retention_bytes)
-    compacts = new.is_compacted and not old.is_compacted
-    if not (shortens or shrinks or compacts):
-        return []
-
-    unknown = [f"A partition of {topic.name} does not answer, so it may lose records."]
-    if (ranges := await stored_ranges(admin, topic)) is None:
+    unknown = [f"A partition of {name} does not answer, so it may lose records."]
+    if not stored.is_known:
         return unknown
-    starts, ends = ranges
-    filled = [partition for partition in ends if ends[partition] > starts[partition]]
-    total = counted(await count_offsets(admin, starts, ends), "record")
+    filled, ends = stored.filled, stored.ends
 
-    losses = []
-    if shortens and new.retention_ms is not None:
-        oldest_ms = max(RealClock().wall_ms() - new.retention_ms, 0)
+    losses: list[str] = []
+    if limits.age_ms is not None:
+        oldest_ms = max(RealClock().wall_ms() - limits.age_ms, 0)
         kept = await read_offsets(calls_of(admin), filled, oldest_ms)
         if len(kept) < len(filled):
             return unknown
-        new_starts = {x: ends[x] if kept[x] < 0 else kept[x] for x in filled}
-        if count := await count_offsets(admin, starts, new_starts):
-            losses.append(
-                f"A retention of {new.retention_ms} ms deletes {count} of the {total} in "
-                f"{topic.name}."
+        starts = {tp: ends[tp] if kept[tp] < 0 else kept[tp] for tp in filled}
+        if any(stored.counts(starts).values()):
+            lost = stored.text(starts)
+            if stored.is_dense:
+                lost = f"{sum(stored.counts(starts).values()):,} of the {stored.text()}"
+            text = f"A retention of {limits.age_ms} ms deletes {lost} in {name}."
+            losses.append(Figure(text, key=(name, "age", limits), extent=starts))
+
+    if (limit := limits.size_bytes) is not None:
+        known = {tp: max(sizes[tp]) for tp in filled if tp in sizes}
+        if full := {tp: ends[tp] for tp in filled if tp not in known or known[tp] > limit}:
+            amount = "an unknown amount"
+            if len(known) == len(filled):
+                excess_bytes = sum(known[tp] - limit for tp in full)
+                amount = f"up to {excess_bytes:,} of the {sum(known.values()):,} bytes"
+            text = (
+                f"A limit of {limit} bytes deletes {amount} of {name}, from "
+                f"{counted(len(full), 'partition')} with {stored.text(full)}. How many of those go "
+                "can't be known, because brokers delete whole segments."
             )
-    if shrinks and new.retention_bytes is not None:
-        known = [await sizes.of(partition) for partition in filled]
-        if excess := [size for size in known if size is None or size > new.retention_bytes]:
-            losses.append(
-                f"A limit of {new.retention_bytes} bytes can delete the oldest records in "
-                f"{counted(len(excess), 'partition')} of {topic.name}, which has {total}."
-            )
-    if compacts and filled:
-        losses.append(
-            f"Compaction keeps only the last value of each key in {topic.name}, which has {total}."
+            losses.append(Figure(text, key=(name, "size", limits), extent=full))
+
+    if limits.compacts and filled:
+        text = (
+            f"Compaction keeps only the last value of each key in {name}, which has "
+            f"{stored.text()}."
         )
+        losses.append(Figure(text, key=(name, "compaction"), extent=ends))
     return losses

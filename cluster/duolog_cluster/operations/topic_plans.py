@@ -15,7 +15,7 @@ from typing import Final
 from duolog import Admin, AuthorizationError, Error, NewTopic, TopicPartition
 from duolog.admin.configs import elements_of, setting_text
 from duolog.admin.topics import TOPICS_PER_REQUEST
-from duolog.brokers.outcomes import failures_of
+from duolog.brokers.outcomes import failures_by_topic
 from duolog.values import TopicDescription
 from duolog_protocol.broker.admin_messages import ConfigSource
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -27,17 +27,16 @@ from duolog_protocol.errors import (
 
 from .own_state import OWN_TOPICS, losses_of_deleting, losses_of_writing
 from .phrases import counted
-from .plans import BatchAction, ChangePlan, require_unchanged
+from .plans import BatchAction, ChangePlan, Figure, listed
+from .record_counts import read_stored
 from .resets import by_topic
-from .retention import Changes, affects_records, losses_of_settings, stored_ranges
-from .samples import Offsets, count_offsets
+from .retention import Changes, affects_records, losses_of_settings
+from .samples import Offsets
 from .topic_settings import TopicSettings, read_topic_settings
-from .topics import PURGING_COMPACTED, replica_count
+from .topics import PURGING_COMPACTED, partitions_in, replica_count
 
 _PARTITIONS_PER_REQUEST: Final = 1000
 """More could exceed the timeout of a request, or the limit of Apache Kafka's controller."""
-ShownIds = Mapping[str, str | None]
-"""The names of topics, each with the id that the user has seen, or with None."""
 
 
 async def plan_creation(
@@ -89,9 +88,7 @@ async def _errors_by_topic(call: Awaitable[object], names: Collection[str]) -> d
     try:
         await call
     except Error as error:
-        failures = failures_of(error)
-        errors = {x: failures[f"topic {x!r}"] for x in names if f"topic {x!r}" in failures}
-        return errors or dict.fromkeys(names, error)
+        return failures_by_topic(error) or dict.fromkeys(names, error)
     return {}
 
 
@@ -121,25 +118,36 @@ async def _require_as_requested(admin: Admin, wanted: NewTopic) -> None:
         raise error
 
 
-async def _resolve(admin: Admin, plan: ChangePlan, shown: ShownIds) -> list[TopicDescription]:
+def topic_premise(name: str, topic_id: str) -> dict[str, object]:
+    """Return the premise that no other topic has taken this name."""
+    return {f"topic {name!r}": topic_id}
+
+
+async def resolve_topics(
+    admin: Admin, plan: ChangePlan, names: Iterable[str]
+) -> list[TopicDescription]:
     """Describe topics, and make the plan depend on their ids."""
-
-    async def read_ids() -> list[str]:
-        return [topic.topic_id for topic in await admin.describe_topics(list(shown))]
-
-    topics = await admin.describe_topics(list(shown)) if shown else []
+    wanted = list(names)
+    topics = await admin.describe_topics(wanted) if wanted else []
     for topic in topics:
-        require_unchanged(f"topic {topic.name!r}", shown[topic.name], topic.topic_id)
-    plan.expect("a topic", [topic.topic_id for topic in topics], read_ids)
+        plan.premises |= topic_premise(topic.name, topic.topic_id)
     return topics
 
 
 async def plan_deletion(
-    admin: Admin, shown: ShownIds, *, if_exists: bool = False, schemas: str = ""
+    admin: Admin,
+    names: Sequence[str],
+    *,
+    is_shown: bool = True,
+    if_exists: bool = False,
+    schemas: str = "",
 ) -> ChangePlan:
-    """Plan the deletion of topics. `schemas` can say what the registry's topic contains."""
+    """Plan the deletion of topics. `schemas` can say what the registry's topic contains.
+
+    Unless the plan `is_shown`, it counts the records only if it must ask.
+    """
     plan = ChangePlan()
-    existing = dict(shown)
+    existing = dict.fromkeys(names)
 
     def without_missing(errors: dict[str, Error]) -> dict[str, Error]:
         ignored = UnknownTopicOrPartitionError if if_exists else ()
@@ -149,58 +157,66 @@ async def plan_deletion(
         names = [name for name in names if name in existing]
         return without_missing(await _errors_by_topic(admin.delete_topics(names), names))
 
-    if if_exists and shown:
-        errors = await _errors_by_topic(admin.describe_topics(list(shown)), shown)
+    if if_exists and names:
+        errors = await _errors_by_topic(admin.describe_topics(list(existing)), existing)
         if others := without_missing(errors):
             raise next(iter(others.values()))
-        existing = {name: shown_id for name, shown_id in shown.items() if name not in errors}
+        existing = {name: None for name in existing if name not in errors}
+    plan.losses += [loss for name in existing for loss in losses_of_deleting(name, schemas)]
+    is_shown = is_shown or bool(plan.losses)
 
     # A single request checks itself, and also reaches a topic that is too damaged to be described.
-    topics = []
-    if len(shown) > 1 or any(shown_id or losses_of_deleting(x) for x, shown_id in shown.items()):
-        topics = await _resolve(admin, plan, existing)
+    topics = await resolve_topics(admin, plan, existing) if is_shown or len(names) > 1 else []
+    if is_shown:
+        partitions = [tp for topic in topics for tp in partitions_in(topic)]
+        for name, stored in (await read_stored(admin, partitions)).items():
+            text = f"This deletes topic {name} with {stored.text()}."
+            plan.effects.append(Figure(text, key=("delete", name), extent=stored.ends))
 
     # `Admin` refuses to delete one of the cluster's own topics together with others.
     batched = BatchAction(delete, _batch_count(len(topic.partitions) for topic in topics))
-    for name in shown:
+    for name in dict.fromkeys(names):
         action = BatchAction(delete, 1) if name in OWN_TOPICS else batched
-        if name in existing:
-            plan.add(name, action, f"deleted {name}")
-            plan.losses += losses_of_deleting(name, schemas)
-        else:
-            plan.add(name, action, f"{name} does not exist")
+        plan.add(name, action, f"deleted {name}" if name in existing else f"{name} does not exist")
     return plan
 
 
-async def plan_purge(
-    admin: Admin, before: Offsets, *, shown_id: str | None = None, schemas: str = ""
-) -> ChangePlan:
-    """Plan the deletion of the records before these offsets."""
+async def plan_purge(admin: Admin, before: Offsets, *, schemas: str = "") -> ChangePlan:
+    """Plan the deletion of the records before these offsets. Later records are safe."""
     plan, parts = ChangePlan(), by_topic(before)
-    await _resolve(admin, plan, dict.fromkeys(parts, shown_id))
-    for name, offsets in parts.items():
+    topics = await resolve_topics(admin, plan, parts)
+    stored = await read_stored(admin, list(before))
+    for topic in topics:
+        name, offsets = topic.name, parts[topic.name]
         settings = await read_topic_settings(admin, name)
         if settings.is_known and not settings.has_retention:
             raise broker_error(KafkaErrorCode.POLICY_VIOLATION, f"{name}: {PURGING_COMPACTED}")
         plan.add(name, partial(admin.delete_records, offsets))
         plan.losses += losses_of_deleting(name, schemas)
+
+        place = name
+        if len(offsets) < len(topic.partitions):
+            numbers = listed([str(tp.partition) for tp in offsets])
+            place = f"partition{'s' * (len(offsets) > 1)} {numbers} of {name}"
+        text = f"This deletes {stored[name].text(offsets)} from {place}."
+        plan.effects.append(Figure(text, key=("purge", sorted(offsets.items()))))
     return plan
 
 
 async def plan_alteration(
-    admin: Admin, shown: ShownIds, changes: Changes, partition_count: int | None = None
+    admin: Admin, names: Sequence[str], changes: Changes, partition_count: int | None = None
 ) -> ChangePlan:
     """Plan new settings and further partitions for topics."""
     plan = ChangePlan()
     if changes:
-        await admin.alter_configs(dict.fromkeys(shown, changes), validate_only=True)
+        await admin.alter_configs(dict.fromkeys(names, changes), validate_only=True)
     if partition_count is not None:
-        await admin.create_partitions(dict.fromkeys(shown, partition_count), validate_only=True)
+        await admin.create_partitions(dict.fromkeys(names, partition_count), validate_only=True)
 
     # A user who may only change settings cannot describe the topic.
     topics = []
     try:
-        topics = await _resolve(admin, plan, shown)
+        topics = await resolve_topics(admin, plan, names)
     except AuthorizationError:
         if affects_records(changes, ConfigSource.TOPIC_CONFIG):
             plan.losses.append("The topic is hidden from this user, so it may lose records.")
@@ -215,7 +231,7 @@ async def plan_alteration(
         if partition_count is not None:
             plan.losses += await _split_keys(admin, topic, changes)
 
-    for name in shown:
+    for name in names:
         if changes:
             plan.add(name, partial(admin.alter_configs, {name: changes}))
         if partition_count is not None:
@@ -228,16 +244,14 @@ async def _split_keys(admin: Admin, topic: TopicDescription, changes: Changes) -
     current = await read_topic_settings(admin, topic.name)
     if not TopicSettings(current.values | TopicSettings(changes).values).is_compacted:
         return []
-    records = "records"
-    if ranges := await stored_ranges(admin, topic):
-        starts, ends = ranges
-        if starts == ends:
-            return []
-        records = counted(await count_offsets(admin, starts, ends), "record")
-    return [
-        f"{topic.name} is compacted, and has {records}. Their keys will map to other partitions, "
-        "so neither a new value nor a tombstone will ever replace an old value."
-    ]
+    stored = (await read_stored(admin, partitions_in(topic)))[topic.name]
+    if stored.is_known and not stored.filled:
+        return []
+    text = (
+        f"{topic.name} is compacted, and has {stored.text()}. Their keys will map to other "
+        "partitions, so neither a new value nor a tombstone will ever replace an old value."
+    )
+    return [Figure(text, key=("split", topic.name), extent=stored.ends)]
 
 
 def losses_of_replicas(
@@ -267,6 +281,6 @@ async def plan_broker_settings(
     plan.add(subject, alter, f"altered {subject}")
     if affects_records(changes, source):
         await alter(validate_only=True)
-        topics = await admin.describe_topics(await admin.list_topics())
+        topics = await resolve_topics(admin, plan, await admin.list_topics())
         plan.losses += await losses_of_settings(admin, topics, changes, source)
     return plan

@@ -12,13 +12,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from duolog import Acl, Stat, ZkClient
+from duolog import Acl, Perms, Stat, ZkClient
 from duolog.zk.trees import for_all, levels
 from duolog_protocol.errors import BadVersionError, Error, NoAuthError, NoNodeError
 from duolog_runtime.settings.problems import UsageError
 
 from .own_state import losses_of_znodes
-from .plans import ChangePlan
+from .phrases import counted
+from .plans import ChangePlan, Figure
 
 _IMPOSSIBLE_VERSION: Final = 2**31 - 1
 _DIGEST: Final = re.compile(r"[A-Za-z0-9+/]{27,}={0,2}")
@@ -54,19 +55,48 @@ def check_acl(acl: Sequence[Acl]) -> None:
             raise UsageError("acl", user, rule)
 
 
+def data_premise(path: str, stat: Stat | None) -> dict[str, object]:
+    """Return the premise that nobody has replaced a znode or its data. Versions would restart."""
+    return {f"znode {path}": stat and stat.mzxid}
+
+
+def acl_premise(path: str, stat: Stat | None) -> dict[str, object]:
+    """Return the premise that nobody has replaced a znode or its ACL."""
+    return {f"the ACL of {path}": stat and (stat.czxid, stat.aversion)}
+
+
+async def _stats_of(zk: ZkClient, paths: Sequence[str]) -> list[Stat | None]:
+    async def read(path: str) -> Stat | None:
+        with suppress(NoAuthError):  # a write needs no permission to read
+            return await zk.exists(path)
+        return None
+
+    return await for_all(paths, read)
+
+
 async def plan_write(
-    zk: ZkClient, paths: Sequence[str], write: Callable[[], Awaitable[object]]
+    zk: ZkClient,
+    paths: Sequence[str],
+    write: Callable[[], Awaitable[object]],
+    *,
+    is_above_enough: bool = False,
 ) -> ChangePlan:
-    """Plan one action that creates or changes these znodes."""
-    plan = ChangePlan(losses=await losses_of_znodes(zk, paths))
+    """Plan one action that creates or changes these znodes. See `losses_of_znodes`."""
+    plan = ChangePlan(losses=await losses_of_znodes(zk, paths, is_above_enough=is_above_enough))
+    if plan.losses:
+        for path, stat in zip(paths, await _stats_of(zk, [x or "/" for x in paths]), strict=True):
+            plan.premises |= data_premise(path, stat)
     plan.add(paths[0] if paths else "/", write)
     return plan
 
 
 async def plan_znode_deletion(
-    zk: ZkClient, path: str, version: int, *, is_recursive: bool
+    zk: ZkClient, path: str, version: int = -1, *, is_recursive: bool = True, is_shown: bool = True
 ) -> ChangePlan:
-    """Plan the deletion of a znode, or of its subtree."""
+    """Plan the deletion of a znode, or of its subtree.
+
+    Unless the plan `is_shown`, it counts the subtree only if it must ask.
+    """
     if zk.chroot + path == "/":
         raise UsageError("path", path, "the root cannot be deleted: name a znode below it")
     if not is_recursive:
@@ -85,14 +115,15 @@ async def plan_znode_deletion(
     if len(paths) > 1:
         siblings = {each.rpartition("/")[0]: each for each in paths}
         await _require_allowed(list(siblings.values()), zk.delete)
-    plan = await plan_write(zk, paths, delete)
-    plan.expect(path, await _creation_of(zk, path), partial(_creation_of, zk, path))
+    plan = ChangePlan(losses=await losses_of_znodes(zk, paths))
+    plan.add(path, delete)
+    if is_shown or plan.losses:
+        top, *descendants = await _stats_of(zk, paths)
+        plan.premises |= data_premise(path, top)
+        below = f" and the {counted(len(descendants), 'znode')} below it" if descendants else ""
+        newest = max((stat.mzxid for stat in descendants if stat), default=0)
+        plan.effects.append(Figure(f"This deletes {path}{below}.", key=("rm", path), extent=newest))
     return plan
-
-
-async def _creation_of(zk: ZkClient, path: str) -> int:
-    stat = await zk.exists(path)
-    return stat.czxid if stat else -1
 
 
 async def plan_acl_change(
@@ -125,6 +156,13 @@ async def plan_acl_change(
 
     # Parents come last, because the new ACL can forbid the listing that a repetition needs.
     plan = ChangePlan(losses=await losses_of_znodes(zk, paths, is_above_enough=True))
+    if not any(entry.perms & Perms.ADMIN for entry in acl):
+        which = path if len(paths) == 1 else f"{counted(len(paths), 'znode')} from {path} down"
+        plan.losses.append(
+            f"No entry has the permission a (admin), so only a superuser can ever change the ACL "
+            f"of {which} again."
+        )
+    plan.premises |= acl_premise(path, *await _stats_of(zk, [path]))
     for descendant in reversed(paths[1:]):
         plan.add(descendant, partial(set_descendant, descendant))
     plan.add(path, set_top)

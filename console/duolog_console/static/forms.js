@@ -1,4 +1,4 @@
-// Fields, dialogs and confirmations.
+// Fields and dialogs.
 
 import { h, patch } from "./dom.js";
 import { sentence } from "./format.js";
@@ -13,7 +13,7 @@ export const input = (label, name, more = {}) =>
 export const textarea = (label, name, text = "", more = {}) =>
   labelled(label, h("textarea", { name, rows: 3, spellcheck: "false", "aria-label": label, ...more }, text));
 
-export const checkbox = (label, name) => h("label.toggle", h("input", { type: "checkbox", name }), label);
+export const checkbox = (label, name, more = {}) => h("label.toggle", h("input", { type: "checkbox", name, ...more }), label);
 
 /** Each choice is a value, or a pair of a value and its text. */
 export function select(label, name, choices, current, more = {}) {
@@ -42,43 +42,32 @@ export function modal(title, ...body) {
   return element;
 }
 
-/**
- * A form that shows the error of `submit` and keeps the input. `fields` may depend on the values.
- * If the server finds a loss, the form shows it, and adds the field "confirm" for the user's consent.
- */
-export function form(fields, buttons, submit) {
+/** A form that shows the error of `submit` and keeps the input. `fields` may depend on the values. */
+export function form(fields, buttons, submit, extra = null) {
   const current = (values) => (fields instanceof Function ? fields(values) : fields);
-  const [body, consent, problem] = [h(".fields", current({})), h(".fields.optional"), h(".notice.bad", { role: "alert" })];
+  const [body, problem] = [h(".fields.optional", current({})), h(".notice.bad", { role: "alert" })];
   const onchange = () => fields instanceof Function && patch(body, current(valuesOf(element)));
-  const onerror = ({ message, confirm: word }) => {
-    if (!word) return (problem.textContent = sentence(message));
-    if (consent.firstChild) problem.textContent = `To confirm, type ${word}.`;
-    patch(consent, [h(".notice.bad", { role: "alert" }, message), input(`Type ${word} to confirm`, "confirm", { required: true })]);
-    consent.querySelector("input").focus();
-  };
   const onsubmit = async (event) => {
     event.preventDefault();
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
     problem.textContent = "";
-    await submit(valuesOf(element)).catch(onerror);
+    await submit(valuesOf(element)).catch((error) => (problem.textContent = sentence(error.message)));
     element.ariaBusy = null;
   };
-  const element = h("form", { onsubmit, onchange }, body, consent, problem, h("footer", buttons));
-  body.addEventListener("input", () => consent.replaceChildren()); // other values have other losses
+  const element = h("form", { onsubmit, onchange }, body, extra, problem, h("footer", buttons));
   return element;
 }
 
-/** Opens a form. `submit` may return the text of a toast. */
-export function dialog(title, verb, fields, submit, style = "primary") {
+/** Opens a form. `submit` may return the text of a toast, or false to keep the dialog open. */
+export function dialog(title, verb, fields, submit, style = "primary", extra = null) {
   const buttons = [button("Cancel", () => element.close()), h(`button.${style}`, verb)];
   const element = modal(title, form(fields, buttons, async (values) => {
     const text = await submit(values);
+    if (text === false) return;
     element.close();
     if (typeof text === "string") toast(text);
     reload();
-  }));
+  }, extra));
   return element;
 }
-
-export const confirm = (title, verb, text, submit) => dialog(title, verb, h("p", text), submit, "destroy");

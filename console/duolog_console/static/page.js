@@ -53,7 +53,7 @@ export async function request(method, path, body, as = "json") {
     sessionStorage.clear();
     signal("navigate");
   }
-  throw Object.assign(new Error(result.message), { status: response.status, confirm: result.confirm });
+  throw Object.assign(new Error(result.message), { status: response.status, plan: result.plan });
 }
 
 export const api = (name, values = {}) => request("POST", name, values);

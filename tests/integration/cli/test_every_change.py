@@ -1,39 +1,34 @@
 """One table tries every command and every route of the console that changes something.
 
-Each is run with a refused last item, with a state that changed after its preview, twice in a row,
-and on the cluster's own state. A new command or route fails the first test until it has a row.
+Each is run with a refused last item, with a state that changed after its plan, with a namesake of
+its target, twice in a row, and on the cluster's own state. A new command or route fails the first
+test until it has a row. `tests/browser/test_every_dialog.py` drives the same routes in a browser.
 """
 
 import io
 import json
 import re
 import shlex
-import time
-from contextlib import redirect_stderr, redirect_stdout
 from typing import NamedTuple
 
 import pytest
 
-from duolog import (
-    Acl,
-    AclBinding,
-    AclFilter,
-    BlockingAdmin,
-    BlockingProducer,
-    BlockingZkClient,
-    NewTopic,
-    Perms,
-    QuotaEntity,
-    TopicPartition,
-)
 from duolog.values import OffsetSpec
-from duolog_cluster.__main__ import main
 from duolog_cluster.cli.common import _subcommands
 from duolog_cluster.cli.main import VERBS
-from duolog_cluster.testing import BlockingCluster
-from duolog_console import faults, server, znodes
+from duolog_console.server import CHANGES
 from tests.harness.advice import commands_in, parser_of
-from tests.harness.web_client import Http, console_of
+from tests.harness.operator import (
+    NEW_GROUP,
+    NEW_SUBJECT,
+    NEW_TOPIC,
+    NEW_TRANSACTION,
+    NEW_USER,
+    NEW_ZNODE,
+    new_topic,
+    prepared,
+    running_operator,
+)
 
 READING = {
     "acl list",
@@ -100,16 +95,11 @@ class Row(NamedTuple):
     """Whether the user asks for more each time."""
 
 
-RECORD_TIME = time.time_ns() // 1_000_000 - 3_600_000
 NEW_RECORD = ("produce a lines",)
-NEW_TOPIC = ("topic delete a", "topic create a -p 1 -r 2", "produce a lines", "produce a lines")
-NEW_ZNODE = ("zk rm -r /app", "zk create /app theirs")
 NEW_OFFSET = ("group reset-offsets g a:0=2 --execute",)
 ACL = '"operation": "READ", "resource_type": "TOPIC", "resource_name": "a", "host": "*"'
 ACL += ', "pattern_type": "LITERAL", "permission": "ALLOW", "principal": '
 
-# A request of the console is its route and the fields of its JSON. It also gets the identities that
-# the page has shown.
 TABLE = {
     "topic create": Row(
         "topic create c", "topic create c b", None, "topic create __share_group_state"
@@ -190,7 +180,7 @@ TABLE = {
         "zk setacl -R /app world:anyone:cdra",
         "zk setacl -R /locked world:anyone:cdra",
         None,
-        "zk setacl /config world:anyone:r",
+        "zk setacl /config world:anyone:ra",
     ),
     "zk multi": Row("zk multi good.txt", "zk multi typo.txt", None, "zk multi own.txt"),
     "zk cp": Row("zk cp /app /copy", "zk cp /app /locked", None, "zk cp /app /brokers --overwrite"),
@@ -203,31 +193,34 @@ TABLE = {
     "topic/alter": Row(
         'topic/alter "name": "a", "setting": "segment.ms", "value": "1d"',
         None,
-        Stale('topic/alter "name": "a", "setting": "segment.ms", "value": "1d"', NEW_TOPIC),
+        Stale(
+            'topic/alter "name": "a", "setting": "segment.ms", "value": "1d"',
+            ("topic alter a -c segment.ms=2d",),
+        ),
         'topic/alter "name": "_schemas", "setting": "cleanup.policy", "value": "delete"',
     ),
     "topic/grow": Row(
         'topic/grow "name": "a", "partitions": 2',
         None,
-        Stale('topic/grow "name": "a", "partitions": 2', NEW_TOPIC),
+        None,
         'topic/grow "name": "_schemas", "partitions": 2',
     ),
     "topic/empty": Row(
         'topic/empty "name": "a"',
         None,
-        Stale('topic/empty "name": "a", "ends": [[0, 3]]', NEW_RECORD),
+        Stale('topic/empty "name": "a"', NEW_RECORD),
         'topic/empty "name": "_state"',
     ),
     "topic/delete": Row(
         'topic/delete "name": "a"',
-        'topic/delete "shown": [["a", "TOPIC_ID"], ["b", "other"]]',
-        Stale('topic/delete "name": "a"', NEW_TOPIC),
+        None,
+        Stale('topic/delete "pattern": "a*"', (*NEW_RECORD, "topic create a2")),
         'topic/delete "name": "__consumer_offsets"',
     ),
     "topic/produce": Row(
         'topic/produce "name": "a", "value": "x"',
         None,
-        Stale('topic/produce "name": "a", "record": "0-0", "time": RECORD_TIME', NEW_TOPIC),
+        Stale('topic/produce "name": "a", "record": "0-0", "to": "b"', NEW_TOPIC),
         'topic/produce "name": "_schemas", "value": "x"',
         appends=True,
     ),
@@ -239,16 +232,18 @@ TABLE = {
         'group/reset "name": "g", "offsets": [["a", 0, 0]]',
         'group/reset "name": "g", "offsets": [["a", 0, 0], ["a", 9, 0]]',
         Stale(
-            'group/reset "name": "g", "offsets": [["a", 0, 0]], "current": [["a", 0, 1]]',
+            'group/reset "name": "g", "offsets": [["a", 0, 0]]',
             NEW_OFFSET,
         ),
     ),
-    "group/delete": Row(
-        'group/delete "name": "g"', 'group/delete "shown": [["g", ""], ["typo", ""]]'
-    ),
-    "transaction/abort": Row(
-        'transaction/abort "name": "open"',
-        stale=Stale('transaction/abort "name": "open", "start_time_ms": 1', ()),
+    "group/delete": Row('group/delete "name": "g"', 'group/delete "name": "typo"'),
+    "transaction/abort": Row('transaction/abort "name": "open"'),
+    "schema/register": Row('schema/register "subject": "s", "schema": "\\"bytes\\""'),
+    "schema/level": Row('schema/level "subject": "s", "compatibility": "FULL"', appends=True),
+    "schema/delete": Row('schema/delete "subject": "s", "version": 1'),
+    "subject/delete": Row(
+        'subject/delete "subject": "s"',
+        own_state='subject/delete "subject": "s", "permanent": "on"',
     ),
     "user/create": Row(
         'user/create "name": "eve", "password": "black-tea"',
@@ -266,55 +261,83 @@ TABLE = {
     ),
     "znode/set": Row(
         'znode/set "path": "/app", "data": "mine"',
-        stale=Stale('znode/set "path": "/app", "data": "mine"', NEW_ZNODE),
+        stale=Stale('znode/set "path": "/app", "data": "mine"', ("zk set /app theirs",)),
         own_state='znode/set "path": "/config/topics/a", "data": "{}"',
     ),
     "znode/acls": Row(
         'znode/acls "path": "/app", "acls": "world:anyone:cdra"',
         'znode/acls "path": "/app", "acls": "world:anyone:cdra\\ndigest:ann:tea:r"',
-        Stale('znode/acls "path": "/app", "acls": "world:anyone:cdra"', NEW_ZNODE),
-        'znode/acls "path": "/config", "acls": "world:anyone:r"',
+        Stale(
+            'znode/acls "path": "/app", "acls": "world:anyone:cdra"',
+            ("zk setacl /app world:anyone:ra",),
+        ),
+        'znode/acls "path": "/config", "acls": "world:anyone:ra"',
     ),
     "znode/delete": Row(
-        'znode/delete "path": "/app", "recursive": true',
-        'znode/delete "path": "/locked", "recursive": true',
-        Stale('znode/delete "path": "/app", "recursive": true', ("zk create /app/theirs",)),
-        'znode/delete "path": "/config", "recursive": true',
+        'znode/delete "path": "/app"',
+        'znode/delete "path": "/locked"',
+        Stale('znode/delete "path": "/app"', ("zk create /app/theirs",)),
+        'znode/delete "path": "/config"',
     ),
 }
 MAY_FAIL_AT_ONCE = {"cluster unregister", "reassign verify", "zk quota del", "profile delete"}
 """These find nothing to do in the prepared cluster."""
 
 
-def plan(*partitions):
-    rows = [{"topic": topic, "partition": 0, "replicas": ids} for topic, ids in partitions]
-    return json.dumps({"partitions": rows})
-
-
-FILES = {
-    "lines": "1\n2\n3\n",
-    "password": "green-tea",
-    "text.avsc": '"string"',
-    "swap.json": plan(("a", [1002, 1001])),
-    "one.json": plan(("a", [1001])),
-    "typo.json": plan(("a", [1002, 1001]), ("b", [1001, 9])),
-    "good.txt": "set /app mine\ndelete /app/child",
-    "typo.txt": "set /app mine\ndelete /typo",
-    "own.txt": "set /app mine\ndelete /config/topics/a",
+OWN_ZNODE = "/config/topics/b"
+SHORT = "-c retention.ms=1"
+NAMESAKES = {
+    "topic create": Stale("topic create c __share_group_state", ("topic create c",)),
+    "topic alter": Stale(f"topic alter a {SHORT}", NEW_TOPIC),
+    "topic delete": Stale("topic delete --match a", NEW_TOPIC),
+    "topic delete-records": Stale("topic delete-records a --all", NEW_TOPIC),
+    "group reset-offsets": Stale("group reset-offsets g --to-latest", NEW_GROUP),
+    "group delete": Stale("group delete --match g", NEW_GROUP),
+    "cluster settings": Stale("cluster settings -c log.retention.ms=7", NEW_TOPIC),
+    "cluster elect-leaders": Stale("cluster elect-leaders a --dry-run", NEW_TOPIC),
+    "reassign execute": Stale("reassign execute one.json", NEW_TOPIC),
+    "zk create": Stale("zk create /config/topics/c {}", ("topic create c",)),
+    "zk set": Stale(f"zk set {OWN_ZNODE} {{}}", new_topic("b")),
+    "zk rm": Stale(f"zk rm -r {OWN_ZNODE}", new_topic("b")),
+    "zk setacl": Stale("zk setacl /app world:anyone:r", NEW_ZNODE),
+    "zk multi": Stale("zk multi own.txt", NEW_TOPIC),
+    "zk cp": Stale(f"zk cp /app/child {OWN_ZNODE} --overwrite", new_topic("b")),
+    "zk lock": Stale(f"zk lock {OWN_ZNODE} -- true", new_topic("b")),
+    "zk quota set": Stale(f"zk quota set {OWN_ZNODE} -N 9", new_topic("b")),
+} | {
+    route: Stale(TABLE[route].twice, meanwhile)
+    for routes, meanwhile in {
+        "topic/create": ("topic create c",),
+        "topic/alter topic/grow topic/empty topic/delete topic/produce": NEW_TOPIC,
+        "topic/resend": new_topic("b"),
+        "group/reset group/delete": NEW_GROUP,
+        "transaction/abort": NEW_TRANSACTION,
+        "schema/register schema/level schema/delete subject/delete": NEW_SUBJECT,
+        "user/create": ("user set eve --new-password-file password",),
+        "user/set user/delete": NEW_USER,
+        "acl/delete": ("acl remove ann --all", "acl add ann --operation write --topic a"),
+        "znode/create znode/set znode/acls znode/delete": NEW_ZNODE,
+    }.items()
+    for route in routes.split()
 }
+"""Each change that shows a plan, with the commands that replace its target before the consent."""
+WITHOUT_TARGET = {"acl/create", "produce", "topic copy"}
+"""An ACL is only its fields, and may name topics and users that don't exist."""
 
 
 def commands(parser, name):
     inner = _subcommands(parser)
-    return [x for word in inner for x in commands(inner[word], f"{name} {word}")] or [name]
+    below = [commands(inner[word], f"{name} {word}") for word in inner]
+    return {key: value for each in below for key, value in each.items()} or {name: parser}
 
 
 def test_each_command_and_route_that_changes_something_has_a_row():
     clients = [verb for verb, (module, _) in VERBS.items() if ".servers." not in module]
-    found = {name for verb in clients for name in commands(parser_of(verb), verb)}
-    found |= server._CHANGES - faults.WRITES.keys()
-    assert found >= {*server.WRITES, *znodes.WRITES}
-    assert found - READING - NEEDS_A_FAILURE.keys() == TABLE.keys()
+    parsers = {k: v for verb in clients for k, v in commands(parser_of(verb), verb).items()}
+    assert (parsers | CHANGES).keys() - READING - NEEDS_A_FAILURE.keys() == TABLE.keys()
+
+    asking = {name for name, x in parsers.items() if re.search("--yes|--finger", x.format_help())}
+    assert {*asking, *CHANGES} - NEEDS_A_FAILURE.keys() - WITHOUT_TARGET == NAMESAKES.keys()
 
 
 class Answering(io.StringIO):
@@ -332,167 +355,98 @@ class Answering(io.StringIO):
         return "yes\n"
 
 
-class Operator:
-    """Runs commands and requests against a cluster with a little of everything."""
-
-    def __init__(self, cluster, admin, zk, http):
-        self.cluster, self.admin, self.zk, self.http = cluster, admin, zk, http
-        self.identities = {}
-
-    def prepare(self):
-        self.cluster.reset()
-        for name in ("a", "b"):
-            self.admin.create_topics(NewTopic(name, replica_assignments={0: [1001, 1002]}))
-        self.admin.create_topics(NewTopic("table", 1, topic_configs={"cleanup.policy": "compact"}))
-        self.admin.create_topics(NewTopic("_state", 1))
-        for topic in ("a", "a", "a", "_state"):
-            self.cluster.produce(topic, b"old", timestamp_ms=RECORD_TIME)
-        self.admin.alter_consumer_group_offsets("g", {TopicPartition("a", 0): 1})
-        for path in ("/app/child", "/locked/a", "/locked/m/child", "/locked/z"):
-            self.zk.ensure_path(path)
-        self.zk.set_acls("/locked/m", [Acl(Perms.READ, "world", "anyone")])
-        self.admin.set_password("ann", "green-tea")
-        self.admin.create_acls([AclBinding("User:ann", "READ", "TOPIC", "a")])
-        self.admin.alter_client_quotas(QuotaEntity("ann"), {"consumer_byte_rate": 9})
-        has_succeeded, said = self.run("schema register s text.avsc")
-        assert has_succeeded, said
-        (topic,) = self.admin.describe_topics("a")
-        stat = self.http.post("/api/znode", {"path": "/app"})["stat"]
-        self.identities = {"a": {"topic_id": topic.topic_id}, "/app": stat}
-
-    def run(self, line):
-        """Return whether a command or a request has succeeded, and its output."""
-        route, _, fields = line.partition(" ")
-        if "/" in route:
-            fields = fields.replace("TOPIC_ID", self.identities["a"]["topic_id"])
-            values = json.loads(f"{{{fields.replace('RECORD_TIME', str(RECORD_TIME))}}}")
-            shown = self.identities.get(values.get("name") or values.get("path"), {"version": -1})
-            answer = self.http.post(f"/api/{route}", shown | values)
-            assert self.http.response.status < 500, answer
-            return self.http.response.status == 200, answer
-        with redirect_stdout(text_stream()) as out, redirect_stderr(text_stream()) as errors:
-            status = main(shlex.split(line))
-        return status == 0, (out.buffer.getvalue() + errors.buffer.getvalue()).decode()
-
-    def state(self):
-        """Return all that a change could destroy."""
-        admin, found = self.admin, {}
-        names = admin.list_topics()
-        settings = admin.describe_configs(names)
-        for topic in admin.describe_topics(names, from_controller=True):
-            found["topic", topic.name] = topic.topic_id, [x.replicas for x in topic.partitions]
-            found["settings", topic.name] = settings[topic.name]
-            if not topic.is_internal:
-                first = TopicPartition(topic.name, 0)
-                for edge in (OffsetSpec.EARLIEST, OffsetSpec.LATEST):
-                    found[edge, topic.name] = admin.list_offsets({first: edge})[first].offset
-        for group in admin.list_consumer_groups():
-            found["group", group.group_id] = admin.list_consumer_group_offsets(group.group_id)
-        waiting = ["/app", "/copy", "/locked", "/config", "/brokers"]
-        for path in filter(self.zk.exists, waiting):
-            found["znode", path] = self.zk.get(path)[0], self.zk.get_acls(path)[0]
-            if path not in ("/config", "/brokers"):
-                waiting += [f"{path}/{name}" for name in self.zk.get_children(path)]
-        found["access"] = admin.describe_users(), admin.describe_acls(AclFilter())
-        found["quotas"] = admin.describe_client_quotas()
-        found["transactions"] = admin.list_transactions(states=["Ongoing"])
-        return found
-
-
-def text_stream():
-    return io.TextIOWrapper(io.BytesIO(), write_through=True)
-
-
 @pytest.fixture(scope="module")
 def servers():
-    with (
-        BlockingCluster(brokers=2, security="SASL_PLAINTEXT", acls=[]) as cluster,
-        BlockingAdmin(**cluster.client_settings("admin")) as admin,
-        BlockingZkClient(cluster.zookeeper) as zk,
-        console_of(cluster) as url,
-    ):
-        login = {
-            "user": "admin",
-            "password": cluster.client_settings("admin")["sasl_plain_password"],
-        }
-        token = Http(url).post("/api/login", login)["token"]
-        yield Operator(cluster, admin, zk, Http(url, **{"X-Session": token}))
+    with running_operator() as operator:
+        yield operator
 
 
 @pytest.fixture
 def operator(servers, tmp_path, monkeypatch):
-    password = servers.cluster.client_settings("admin")["sasl_plain_password"]
-    url = servers.cluster.schema_registry_url.replace("//", f"//admin:{password}@")
-    variables = {"SCHEMA_REGISTRY_URL": url}
-    for name, value in (servers.cluster.environment | variables).items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr("sys.stdin", io.StringIO())
-    monkeypatch.chdir(tmp_path)
-    for name, text in FILES.items():
-        (tmp_path / name).write_text(text)
-    servers.prepare()
-    return servers
+    with prepared(servers, tmp_path, monkeypatch):
+        yield servers
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TABLE)
 def test_no_case_loses_data(operator, monkeypatch, name):
     row = TABLE[name]
-    with BlockingProducer(
-        **operator.cluster.client_settings("admin"), transactional_id="open"
-    ) as producer:
-        if "transaction" in name:
-            producer.begin_transaction()
-            producer.send_and_wait("b", b"open")
+    if "transaction" in name:
+        operator.begin_transaction()
 
-        for line in filter(None, (row.refused_last, row.own_state)):
-            before = operator.state()
-            has_succeeded, said = operator.run(line)
-            assert not has_succeeded and operator.state() == before, (line, said)
-            assert not re.search("Traceback|nothing is listening", str(said))
+    for line in filter(None, (row.refused_last, row.own_state)):
+        before = operator.state()
+        has_succeeded, said = operator.run(line)
+        assert not has_succeeded and operator.state() == before, (line, said)
+        assert not re.search("Traceback|nothing is listening", str(said))
 
-        if row.stale:
-            try_stale(operator, monkeypatch, row.stale)
-            if row.stale.meanwhile:
-                operator.prepare()
+    if row.stale:
+        try_stale(operator, monkeypatch, row.stale)
+        operator.prepare()
 
-        has_succeeded, said = operator.run(row.twice)
-        assert has_succeeded or name in MAY_FAIL_AT_ONCE, said
-        once = operator.state()
-        operator.run(row.twice)
-        again = operator.state()
-        if row.appends:
-            once, again = (
-                {k: v for k, v in x.items() if k[0] != OffsetSpec.LATEST} for x in (once, again)
-            )
-        assert again == once
+    has_succeeded, said = operator.run(row.twice)
+    assert has_succeeded or name in MAY_FAIL_AT_ONCE, said
+    once = operator.state()
+    operator.run(row.twice)
+    again = operator.state()
+    if row.appends or name in ("user set", "user/set"):
+        once, again = (
+            {k: v for k, v in x.items() if k[0] != OffsetSpec.LATEST and k != "passwords"}
+            for x in (once, again)
+        )
+    assert again == once
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", NAMESAKES)
+def test_a_namesake_is_left_alone(operator, monkeypatch, name):
+    if name == "transaction/abort":
+        operator.begin_transaction()
+    if name == "cluster elect-leaders":
+        operator.interfere(["reassign execute swap.json --wait"])
+
+    has_succeeded, said, changed = run_with_interference(operator, monkeypatch, NAMESAKES[name])
+    assert not has_succeeded and operator.state() == changed, said
+    assert re.search("has changed since|already exists|no such ACL", str(said)), said
+
+
+@pytest.mark.slow
+def test_a_request_needs_a_fingerprint_and_known_fields(operator):
+    operator.begin_transaction()
+    before = operator.state()
+    for route in CHANGES:
+        values = json.loads(f"{{{TABLE[route].twice.partition(' ')[2]}}}")
+        assert operator.http.post(f"/api/{route}", values)["error_code"] == 428, route
+        refused = operator.http.change(route, values | {"topic_topic_id": "x"})
+        assert refused["message"] == "This change has no field 'topic_topic_id'"
+    assert operator.state() == before
+
+
+def run_with_interference(operator, monkeypatch, stale):
+    """Return the result of a change, and the state that others have left before its consent."""
+    changed = {}
+
+    def act_meanwhile():
+        if not changed:
+            changed.update(operator.interfere(stale.meanwhile))
+
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.stdin", Answering(act_meanwhile))
+        has_succeeded, said = operator.run(stale.change, act_meanwhile)
+    if not changed:  # no question, but a preview
+        assert has_succeeded, said
+        act_meanwhile()
+        has_succeeded, said = operator.run(shlex.join(commands_in(said)[-1]))
+    return has_succeeded, said, changed
 
 
 def try_stale(operator, monkeypatch, stale):
     """The change is refused, or it leaves alone what the others have added."""
-    shown, changed = operator.state(), {}
-
-    def act_meanwhile():
-        for line in stale.meanwhile:
-            assert operator.run(line)[0], line
-        changed.update(operator.state())
-
-    if "/" in stale.change.partition(" ")[0]:
-        act_meanwhile()
-        has_succeeded, said = operator.run(stale.change)
-    else:
-        with monkeypatch.context() as patch:
-            patch.setattr("sys.stdin", Answering(act_meanwhile))
-            has_succeeded, said = operator.run(stale.change)
-        if not changed:  # no question, but a preview
-            act_meanwhile()
-            has_succeeded, said = operator.run(shlex.join(commands_in(said)[-1]))
-            assert has_succeeded, said
-
+    shown = operator.state()
+    has_succeeded, said, changed = run_with_interference(operator, monkeypatch, stale)
     after = operator.state()
     if not has_succeeded:
-        assert after == changed, said
+        assert after == changed and "--fingerprint" not in str(said), said
         return
     assert after != changed
     added = {key: value for key, value in changed.items() if shown.get(key) != value}

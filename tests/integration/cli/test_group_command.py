@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 from datetime import UTC, datetime
 from typing import Any
 
@@ -115,12 +116,12 @@ async def test_offsets_are_shown_first_and_set_with_execute(duolog: Shell) -> No
     await produce(duolog, 8)
     await duolog("consume", "t", "-g", "g", "-c", "8")
     text = await duolog("group", "reset-offsets", "g", "--to-earliest")
-    assert text == (
+    assert re.sub("[0-9a-f]{10}", "DIGEST", text) == (
         "topic  partition  committed  new\n"
         "t              0          4    0\n"
         "t              1          4    0\n"
         "Nothing was changed. To set these offsets, run "
-        "`duolog group reset-offsets --execute g t:0=0,1=0`\n"
+        "`duolog group reset-offsets --execute --fingerprint DIGEST g t:0=0,1=0`\n"
     )
     assert await offsets(duolog, "--to-offset", "1") == [[4, 1], [4, 1]]
     assert await offsets(duolog, "--to-offset", "99") == [[4, 4], [4, 4]]

@@ -35,12 +35,12 @@ async def fill(duolog, *settings):
         ("retention.ms=7d", "-cretention.ms=15h", "deletes 2 of the 3 records in t."),
         ("retention.ms=7d", "-cretention.ms=7", "of 7 ms deletes 3 of the 3 records"),
         ("retention.ms=7d", "-cretention.ms=2d", None),
-        ("retention.ms=7d", "-cretention.bytes=200", "oldest records in 1 partition of t"),
+        ("retention.ms=7d", "-cretention.bytes=200", "up to 313 of the 513 bytes of t"),
         ("retention.ms=7d", "-cretention.bytes=1MB", None),
         ("retention.ms=7d", "-ccleanup.policy=compact", "last value of each key in t, which has 3"),
         ("retention.ms=7d", "-p2", None),
         ("cleanup.policy=compact", "-cretention.ms=7", None),
-        ("cleanup.policy=compact", "-p2", "is compacted, and has 3 records"),
+        ("cleanup.policy=compact", "-p2", "is compacted, and has at most 3 records"),
     ],
 )
 async def test_a_setting_needs_consent_only_if_it_deletes_records(duolog, before, change, loss):

@@ -58,7 +58,7 @@ async def test_a_batch_has_its_limit_and_only_its_own_steps():
     for subject in "abcdefghi":
         plan.add(subject, pairs if subject < "h" else other)
     with pytest.raises(Error, match="refused"):
-        await plan.apply()
+        await plan.apply(plan.review().fingerprint)
     assert batches == ["a", "b", "cd", "ef", "g", "hi"]
 
 

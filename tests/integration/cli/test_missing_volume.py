@@ -97,7 +97,8 @@ async def test_previews_and_progress_do_not_count_the_gap(duolog, monkeypatch):
         addresses = {"bootstrap_servers": duolog.cluster.bootstrap_servers, "zookeeper": ""}
         with console_of(SimpleNamespace(**addresses, environment={})) as url:
             http = Http(url)
-            (row,) = http.post("/api/group/preview", {"name": "g", "to": "earliest"})
+            plan = http.post("/api/plan/group/reset", {"name": "g", "to": "earliest"})
+            (row,) = plan["details"]["rows"]
             ticket = http.post("/api/export", {"name": "t", "as": "jsonl"})
             ranges = http.post("/api/topic/ranges", {"name": "t"})
             return row["lag"], http.post("/api/export/progress", ticket)["total"], ranges["gaps"]

@@ -179,9 +179,7 @@ async def test_an_id_that_cannot_be_mapped_stops_the_copy(duolog, two):
     assert sorted((await duolog(*two.decode)).splitlines()) == ['{"cents": 1}', '{"cents": 2}']
 
 
-async def test_register_reads_the_form_of_the_rest_api(
-    duolog, two, tmp_path
-):
+async def test_register_reads_the_form_of_the_rest_api(duolog, two, tmp_path):
     name, money, order = MONEY_AND_ORDER["PROTOBUF"]
     for registry in two.source, two.target:
         await register(registry, "money", money, "PROTOBUF")

@@ -211,7 +211,7 @@ async def test_deletions_show_or_ask_first(duolog, monkeypatch):
     await duolog("topic", "create", "a", "_schemas", "-p", "1", "-c", "cleanup.policy=compact")
     await duolog("group", "reset-offsets", "a", "a", "--to-latest", "--execute")
     for noun in ("group", "topic"):
-        assert "would delete a\nNothing" in await duolog(noun, "delete", "--match", "*")
+        assert f"This deletes {noun} a with" in await duolog(noun, "delete", "--match", "*")
         assert await duolog(noun, "delete", "--match", "*", "--execute") == "deleted a\n"
     for answer, status in ("y\n", 1), ("yes\n", 0):
         terminal = io.StringIO(answer)

@@ -121,7 +121,7 @@ async def test_a_password_in_place_of_a_hash_is_refused(
         assert "no password matches the entry of 'bob'" in zk.error
         me = ("--auth", "digest:bob:secret")
         await zk("get", "/b", *me, status=1)
-        await zk("setacl", "/b", "auth::r", *me)
+        await zk("setacl", "/b", "auth::r", "--yes", *me)
         assert await zk("get", "/b", *me) == "x"
 
     await with_shell(capsys, story)

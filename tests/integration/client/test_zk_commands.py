@@ -30,7 +30,7 @@ async def test_each_command(capsys, monkeypatch, tmp_path):
         assert "three" in await zk("tree", "/a")
         assert json.loads(await zk("stat", "/a/b", "--json"))["version"] == 1
         assert await zk("count", "/a") == "3\n"
-        await zk("setacl", "/a/c", "world:anyone:r")
+        await zk("setacl", "/a/c", "world:anyone:r", "--yes")
         assert await zk("getacl", "/a/c") == "world:anyone:r\n"
         assert (await zk("ephemerals")).strip() == ""
         assert "127.0.0.1" in await zk("whoami")

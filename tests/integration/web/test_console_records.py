@@ -49,7 +49,7 @@ def fill(cluster, http):
 
     def filled(topic, records, partitions=1):
         values = {"name": topic, "partitions": partitions, "settings": "max.message.bytes=9000000"}
-        assert http.post("/api/topic/create", values) is None
+        assert http.change("topic/create", values) == {}
         producer = Producer(cluster.confluent_settings() | {"message.max.bytes": 9_000_000})
         for n, each in enumerate(records):
             key, value, headers = each if isinstance(each, tuple) else (None, each, [])
@@ -277,7 +277,10 @@ def test_an_interrupted_export_is_no_complete_download(http, fill, call, state):
         response = connection.getresponse()
         assert b"expired" in http.download(ticket["ticket"])
         assert http.post("/api/export/progress", ticket)["examined"] < 40
-        http.post(f"/api/{call}", ticket | {"name": state})
+        if call == "topic/delete":
+            http.change(call, {"name": state})
+        else:
+            http.post(f"/api/{call}", ticket)
         with pytest.raises((IncompleteRead, ConnectionError)):
             response.read()
     assert http.post("/api/export/progress", ticket)["state"] == state
@@ -286,7 +289,7 @@ def test_an_interrupted_export_is_no_complete_download(http, fill, call, state):
 def test_an_export_that_lacks_deleted_records_is_partial(http, fill):
     fill("emptied", [b"a", b"b"])
     ticket = http.post("/api/export", {"name": "emptied", "as": "jsonl"})
-    http.post("/api/topic/empty", {"name": "emptied"})
+    http.change("topic/empty", {"name": "emptied"})
     assert http.download(ticket["ticket"]) == b""
     assert http.post("/api/export/progress", ticket)["state"] == "partial"
 
@@ -318,10 +321,10 @@ def test_a_copy_keeps_the_bytes_that_were_not_edited(http, cluster, fill):
     fill("again", [])
     for offset in range(len(ODD)):
         source = {"name": "source", "record": f"0-{offset}", "to": "again"}
-        http.post("/api/topic/produce", source)
+        http.change("topic/produce", source)
         headers = http.post("/api/record/draft", source)["headers"] + "\nretry = 1"
-        http.post(
-            "/api/topic/produce",
+        http.change(
+            "topic/produce",
             source | {"value": "5", "valueFormat": "int32", "headers": headers},
         )
     found = [each[:3] for each in stored(cluster, "again", 2 * len(ODD))]
@@ -364,8 +367,8 @@ JSON = {
 def test_a_template_is_a_valid_record_and_an_edit_keeps_its_schema(http, fill, kind, schema, at):
     fill(kind, [])
     text = schema if isinstance(schema, str) else json.dumps(schema)
-    path = f"/api/registry/subjects/{kind}-value/versions"
-    schema_id = http.post(path, {"schema": text, "schemaType": kind})["id"]
+    subject = {"subject": f"{kind}-value"}
+    schema_id = http.change("schema/register", subject | {"schema": text, "schemaType": kind})["id"]
     draft = http.post("/api/record/draft", {"name": kind})
     assert (draft["key"]["format"], draft["value"]["format"]) == (
         "text",
@@ -379,13 +382,13 @@ def test_a_template_is_a_valid_record_and_an_edit_keeps_its_schema(http, fill, k
         None,
     )
     values = {"name": kind, "value": chosen["template"], "valueFormat": chosen["format"]}
-    assert http.post("/api/topic/produce", values) == {"partition": 0, "offset": 0}
+    assert http.change("topic/produce", values) == {"partition": 0, "offset": 0}
     assert (
         scanned(http, kind, "oldest", where="value.state == 'NEW'")[0]["value"]["schemaId"]
         == schema_id
     )
-    http.put(f"/api/registry/config/{kind}-value", {"compatibility": "NONE"})
-    assert http.post(path, {"schema": '"string"'})["version"] == 2
+    http.change("schema/level", subject | {"compatibility": "NONE"})
+    assert http.change("schema/register", subject | {"schema": '"string"'})["version"] == 2
     edit = http.post("/api/record/draft", {"name": kind, "record": "0-0"})["value"]
     assert edit["format"] == chosen["format"]
     assert edit["schemas"][-1]["label"] == f"Avro: {kind}-value, version 2"
@@ -403,22 +406,23 @@ def test_a_value_that_the_form_would_change_is_edited_as_hex(http, fill):
 def test_emptying_and_the_guard_of_internal_topics(http, fill):
     fill("_state", [b"a", b"b"], partitions=2)
     for call in ("empty", "delete"):
-        refused = http.post(f"/api/topic/{call}", {"name": "_state", "confirm": "state"})
-        assert (refused["error_code"], refused["confirm"]) == (428, "_state")
+        refused = http.change(f"topic/{call}", {"name": "_state", "confirm": "state"})
+        assert refused["message"] == "To confirm, type _state."
     values = {"name": "_state", "confirm": "_state"}
-    http.post("/api/topic/empty", values | {"partition": 0})
+    http.change("topic/empty", values | {"partition": 0})
     assert [each["value"]["text"] for each in scanned(http, "_state", "oldest")] == ["b"]
-    http.post("/api/topic/alter", values | {"setting": "cleanup.policy", "value": "compact"})
-    assert "cleanup.policy=compact,delete" in http.post("/api/topic/empty", values)["message"]
-    http.post("/api/topic/alter", values | {"setting": "cleanup.policy", "value": "compact,delete"})
-    assert http.post("/api/topic/empty", values) is None
+    http.change("topic/alter", values | {"setting": "cleanup.policy", "value": "compact"})
+    assert "cleanup.policy=compact,delete" in http.change("topic/empty", values)["message"]
+    http.change("topic/alter", values | {"setting": "cleanup.policy", "value": "compact,delete"})
+    assert "error_code" not in http.change("topic/empty", values)
     assert scanned(http, "_state", "oldest") == []
 
 
 @pytest.mark.slow
 def test_a_guid_in_a_header_names_the_schema(http, fill):
     schema = '{"type": "record", "name": "Cow", "fields": [{"name": "called", "type": "string"}]}'
-    stored_as = http.post("/api/registry/subjects/guid-value/versions", {"schema": schema})
+    http.change("schema/register", {"subject": "guid-value", "schema": schema})
+    stored_as = http.get("/api/registry/subjects/guid-value/versions/1")
     header = b"\1" + bytes.fromhex(stored_as["guid"].replace("-", ""))
     fill("guid", [(None, b"\6Ann", [("__value_schema_id", header)]), b"\6Ann"])
     rows = scanned(http, "guid", "oldest", where="value.called == 'Ann'")
@@ -429,7 +433,7 @@ def test_a_guid_in_a_header_names_the_schema(http, fill):
     again = {"name": "guid", "record": "0-0", "headers": draft["headers"]}
     edit = {"value": '{"called": "Bea"}', "valueFormat": draft["value"]["format"]}
     for values in (again, again | edit):
-        http.post("/api/topic/produce", values)
+        http.change("topic/produce", values)
     rows = scanned(http, "guid", "oldest", where="value.called")
     assert [json.loads(each["value"]["text"])["called"] for each in rows] == ["Ann", "Ann", "Bea"]
 
@@ -439,14 +443,12 @@ def test_a_resend_waits_until_its_warnings_are_accepted(http, fill):
     fill("resent", [b"a", b"b"])
     fill("filled", [b"c"])
     step = {"name": "resent", "to": "filled", "unread": [[0, 0, 2, 0]]}
-    held = http.post("/api/topic/resend", step | {"accepted": []})
-    assert (held["count"], held["unread"], held["isHeld"]) == (0, step["unread"], True)
-    assert "filled has up to 1 record already" in held["warnings"][0]["evidence"]
-    assert http.post("/api/topic/resend", step)["isHeld"]
-    assert http.post("/api/topic/resend/preview", step)["count"] == 2
+    held = http.post("/api/topic/resend", step)
+    assert (held["error_code"], held["plan"]["details"]["count"]) == (428, 2)
+    assert "filled has up to 1 record already" in str(held["plan"]["losses"])
 
-    step["accepted"] = [["existing-records", "filled"]]
-    results = [http.post("/api/topic/resend", step | more) for more in ({}, {}, {"again": "on"})]
+    step |= {"confirm": "filled"}
+    results = [http.change("topic/resend", step | more) for more in ({}, {}, {"again": "on"})]
     assert [(each["count"], each["skipped"]) for each in results] == [(2, 0), (0, 2), (2, 0)]
 
 

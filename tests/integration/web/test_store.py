@@ -80,7 +80,7 @@ async def test_the_schema_that_created_the_topic_is_read_without_brokers():
     async with Cluster() as cluster, Brokers(**cluster.client_settings()) as brokers:
         api = rest.Api(Worker())
         await api.state(brokers)
-        await api._store.write(brokers, adding("a"))
+        await api.store.write(brokers, adding("a"))
         await cluster.kill(cluster.brokers[0])
         assert (await api.state(brokers)).version("a", 1)["id"] == 1
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from duolog import AclBinding, AclFilter, Error
@@ -134,9 +135,8 @@ async def _list(options: argparse.Namespace) -> list[AclBinding]:
 async def _add(options: argparse.Namespace) -> list[AclBinding]:
     wanted = _bindings(options)
     async with admin_of(options.connection) as admin:
-        plan = plan_acls(admin, wanted)
         with in_parts(len(wanted), "duolog acl list"):
-            await carry_out(plan)
+            await carry_out(partial(plan_acls, admin, wanted))
     return wanted
 
 

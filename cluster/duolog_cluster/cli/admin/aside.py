@@ -193,7 +193,7 @@ async def _restore(options: argparse.Namespace) -> None:
 
 
 async def _delete(options: argparse.Namespace) -> None:
-    async with admin_of(options.connection) as admin:
+    async def make_plan() -> ChangePlan:
         copy = await _find(admin, options)
         plan = ChangePlan()
         delete = partial(delete_copy, calls_of(admin), options.broker, copy.name, _TIMEOUT_SECONDS)
@@ -201,7 +201,10 @@ async def _delete(options: argparse.Namespace) -> None:
         if copy.missing_count and (lost := await _unrestored(_restore_of(admin, options, copy))):
             preview = duolog("aside restore", options.broker, copy.name)
             plan.losses.append(f"{copy.name} may be the only copy of {lost}: see {preview}.")
-        await carry_out(plan, is_confirmed=options.yes)
+        return plan
+
+    async with admin_of(options.connection) as admin:
+        await carry_out(make_plan, is_confirmed=options.yes)
 
 
 async def _unrestored(restore: Restore) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+from functools import partial
 
 from duolog_runtime.settings.problems import UsageError
 
@@ -37,7 +38,7 @@ async def _settings(options: argparse.Namespace) -> int:
     changes = changes_of(options.config, options.default)
     async with admin_of(options.connection) as admin:
         if changes:
-            plan = await plan_broker_settings(admin, options.broker, changes, options.timeout)
+            plan = partial(plan_broker_settings, admin, options.broker, changes, options.timeout)
             report = (lambda _: print(json.dumps(changes))) if options.json else print
             await carry_out(plan, is_confirmed=options.yes, on_done=report)
             return 0

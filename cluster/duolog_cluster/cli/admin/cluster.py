@@ -7,7 +7,8 @@ import asyncio
 import json
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from duolog import Admin, TopicPartition, ZkClient
@@ -33,7 +34,9 @@ from ...operations.health.diagnosis import ClusterFinding, Observation, diagnose
 from ...operations.health.zkservers import ZkHealth, are_foreign, check_zkservers, missing_metadata
 from ...operations.members import checked_broker_id, unregister_broker
 from ...operations.phrases import unknown_lines
+from ...operations.plans import ChangePlan
 from ...operations.resets import by_topic
+from ...operations.topic_plans import resolve_topics
 from ..common import (
     add_bootstrap,
     add_zookeeper,
@@ -42,7 +45,7 @@ from ..common import (
     sentence,
     table,
 )
-from ..common.consent import print_next_step
+from ..common.consent import add_fingerprint, carry_out, print_next_step
 from ..common.credentials import add_credentials
 from ..common.notices import explain, notice, say
 from ..common.partial_results import in_parts
@@ -170,6 +173,7 @@ def _parser() -> argparse.ArgumentParser:
     elect.add_argument(
         "--dry-run", action="store_true", help="only list the partitions that need an election"
     )
+    add_fingerprint(elect)
     elect.set_defaults(action=_elect_leaders)
     text = "rebuild lost zkserver metadata from the brokers' logs (dry run without --execute)"
     rebuild = subcommand("rebuild", text, 30, "all brokers to report")
@@ -393,14 +397,29 @@ async def _elect_leaders(options: argparse.Namespace) -> int:
         }
         if any(":" in name for name in options.names):
             partitions = {key: partitions[key] for key in await partitions_of(admin, options.names)}
-        if options.dry_run:
-            _preview_elections(partitions, options)
-            return 0
 
-        with in_parts(len(partitions), "duolog cluster health"):
-            changed = await admin.elect_leaders(
-                list(partitions) or None, unclean=options.unclean, timeout=options.timeout
-            )
+        changed: list[TopicPartition] = []
+
+        async def elect() -> None:
+            with in_parts(len(partitions), "duolog cluster health"):
+                changed[:] = await admin.elect_leaders(
+                    list(partitions) or None, unclean=options.unclean, timeout=options.timeout
+                )
+
+        async def make_plan(chosen: Iterable[TopicPartition]) -> ChangePlan:
+            plan = ChangePlan()
+            await resolve_topics(admin, plan, sorted({key.topic for key in chosen}))
+            plan.add("the elections", elect)
+            return plan
+
+        if options.dry_run:
+            if options.unclean:
+                due = {key: x for key, x in partitions.items() if x.leader_id == -1}
+            else:
+                due = {key: x for key, x in partitions.items() if x.leader_id not in x.replicas[:1]}
+            _preview_elections(due, await make_plan(due), options)
+            return 0
+        await carry_out(partial(make_plan, partitions), previewed=options.fingerprint)
     if options.json:
         print(json.dumps([each._asdict() for each in sorted(changed)]))
     else:
@@ -409,13 +428,8 @@ async def _elect_leaders(options: argparse.Namespace) -> int:
 
 
 def _preview_elections(
-    partitions: dict[TopicPartition, PartitionDescription], options: argparse.Namespace
+    due: dict[TopicPartition, PartitionDescription], plan: ChangePlan, options: argparse.Namespace
 ) -> None:
-    if options.unclean:
-        due = {key: x for key, x in partitions.items() if x.leader_id == -1}
-    else:
-        due = {key: x for key, x in partitions.items() if x.leader_id not in x.replicas[:1]}
-
     if options.json:
         print(json.dumps([key._asdict() for key in sorted(due)]))
         return
@@ -429,7 +443,7 @@ def _preview_elections(
         parts = by_topic(dict.fromkeys(sorted(due), 0)).items()
         names = [f"{name}:{','.join(str(key.partition) for key in part)}" for name, part in parts]
         verb = "cluster elect-leaders --unclean" if options.unclean else "cluster elect-leaders"
-        print_next_step("hold these elections", verb, names)
+        print_next_step("hold these elections", verb, names, plan)
 
 
 async def _rebuild(options: argparse.Namespace) -> int:

@@ -25,7 +25,7 @@ from ...operations.samples import Offsets
 from ...operations.topics import require_partitions
 from ...units import duration_ms
 from ..common import table
-from ..common.consent import add_consent, carry_out, print_next_step
+from ..common.consent import add_consent, add_fingerprint, carry_out, print_next_step
 from ..common.notices import say
 from ..common.partial_results import in_parts
 from ..common.times import DOUBTFUL_MS, TIME_HELP, ago_ms, time_ms, time_text
@@ -97,6 +97,7 @@ def add_reset(to: argparse.ArgumentParser) -> None:
         "--execute", action="store_true", help="apply the new offsets instead of only showing them"
     )
     add_consent(to)
+    add_fingerprint(to)
     to.set_defaults(action=reset_offsets)
 
 
@@ -117,17 +118,17 @@ async def reset_offsets(options: argparse.Namespace) -> None:
             target = target._replace(topics=())
         changes = await _choose(admin, group, target, timestamp_ms, named)
         offsets = _new_offsets(changes)
+        is_copy = bool(target.from_group or target.from_file)
+        make_plan = partial(plan_reset, admin, group, offsets, is_copy=is_copy)
         if options.execute:
-            shown = {key: x.committed for key, x in zip(offsets, changes, strict=True)}
-            plan = await plan_reset(
-                admin,
-                group,
-                offsets,
-                shown={key: offset for key, offset in shown.items() if offset is not None},
-                is_copy=bool(target.from_group or target.from_file),
+            await carry_out(
+                make_plan,
+                is_confirmed=options.yes,
+                previewed=options.fingerprint,
+                on_done=partial(say, as_json=options.json),
             )
-            report = partial(say, as_json=options.json)
-            await carry_out(plan, is_confirmed=options.yes, on_done=report)
+        else:
+            plan = await make_plan()
 
     if options.json:
         print(json.dumps([each._asdict() for each in changes]))
@@ -135,7 +136,7 @@ async def reset_offsets(options: argparse.Namespace) -> None:
     print(table(["topic", "partition", "committed", "new"], [_row(each) for each in changes]))
     if not options.execute:
         names = [group, *offset_words(offsets)]
-        print_next_step("set these offsets", "group reset-offsets --execute", names)
+        print_next_step("set these offsets", "group reset-offsets --execute", names, plan)
 
 
 async def reset(

@@ -17,7 +17,7 @@ from duolog_runtime.settings.problems import UsageError
 
 from ...operations.plans import ChangePlan
 from ...operations.throttles import remove_throttle, set_throttle
-from ...operations.topic_plans import losses_of_replicas
+from ...operations.topic_plans import losses_of_replicas, resolve_topics
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.consent import add_consent, carry_out
 from ..common.notices import notice
@@ -148,10 +148,11 @@ async def _execute(options: argparse.Namespace) -> None:
     plan, log_dirs = await read_plan_and_log_dirs(options.file)
     if options.throttle is not None and options.throttle < 1:
         raise Error(f"--throttle must be at least 1 byte per second, not {options.throttle}")
-    async with admin_of(options.connection) as admin:
+
+    async def make_plan() -> ChangePlan:
         before = await _replicas_of(admin, plan)
-        change = ChangePlan()
-        change.expect("a list of replicas", dict(before), partial(_replicas_of, admin, plan))
+        change = ChangePlan(premises={"a list of replicas": sorted(before.items())})
+        await resolve_topics(admin, change, {key.topic for key in plan})
         running = {each.node_id for each in (await admin.describe_cluster()).brokers}
         for key, replicas in plan.items():
             if unknown := {*replicas} - running - {*before[key]}:
@@ -176,7 +177,10 @@ async def _execute(options: argparse.Namespace) -> None:
             topics = {key.topic for key in plan}
             change.add("the throttle", partial(set_throttle, admin, topics, options.throttle))
         change.add("the moves", start)
-        await carry_out(change, is_confirmed=options.yes)
+        return change
+
+    async with admin_of(options.connection) as admin:
+        await carry_out(make_plan, is_confirmed=options.yes)
     if options.wait:
         await _verify(options, plan)
     else:

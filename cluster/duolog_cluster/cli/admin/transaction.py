@@ -6,6 +6,7 @@ import argparse
 import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 from duolog import TopicPartition
 from duolog.admin.transactions import OPEN_STATES
@@ -159,4 +160,4 @@ async def _abort(options: argparse.Namespace) -> None:
             await admin.abort_transaction(TopicPartition(topic, partition), offset)
             print(f"aborted the transaction at offset {offset} of {topic}-{partition}")
             return
-        await carry_out(await plan_abort(admin, options.id))
+        await carry_out(partial(plan_abort, admin, options.id))

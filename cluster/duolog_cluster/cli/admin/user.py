@@ -7,15 +7,15 @@ import getpass
 import json
 import sys
 from collections.abc import Sequence
+from functools import partial
 
 from duolog import Error
 from duolog_runtime.settings.text_files import read_secret
 
-from ...operations.access_plans import plan_password
+from ...operations.access_plans import plan_password, plan_user_deletion
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.consent import carry_out
 from ..common.waiting import admin_of
-from ..output import print_line
 
 
 def run(words: Sequence[str]) -> int:
@@ -73,10 +73,9 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _set(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
-        await carry_out(await plan_password(admin, options.name, options.password, is_new=False))
+        await carry_out(partial(plan_password, admin, options.name, options.password, is_new=False))
 
 
 async def _delete(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
-        await admin.delete_user(options.name)
-    print_line(f"deleted {options.name}")
+        await carry_out(partial(plan_user_deletion, admin, options.name))

@@ -6,17 +6,18 @@ import argparse
 import asyncio
 import shlex
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from duolog_protocol.errors import Error
 from duolog_protocol.remedies import command_line, duolog
 
-from ...operations.plans import ChangePlan, ConsentError
+from ...operations.plans import ChangePlan, StateChangedError
 from ..output import print_line
 from ..remedies import CONTEXT
 from .notices import cancel_notices, warn
 
-_SHOWN_LOSSES: Final = 10
+_SHOWN_SENTENCES: Final = 10
 
 
 def add_consent(*commands: argparse.ArgumentParser) -> None:
@@ -30,28 +31,72 @@ def add_consent(*commands: argparse.ArgumentParser) -> None:
         )
 
 
+def add_fingerprint(*commands: argparse.ArgumentParser) -> None:
+    """Add --fingerprint."""
+    for command in commands:
+        command.add_argument(
+            "--fingerprint",
+            metavar="DIGEST",
+            help="change nothing unless the targets are as in the preview that printed DIGEST",
+        )
+
+
 async def carry_out(
-    plan: ChangePlan, *, is_confirmed: bool = False, on_done: Callable[[str], None] = print_line
+    make_plan: Callable[[], Awaitable[ChangePlan]],
+    *,
+    is_confirmed: bool = False,
+    previewed: str | None = None,
+    on_done: Callable[[str], None] = print_line,
 ) -> None:
-    """Apply a plan, and print its reports. `is_confirmed` is --yes. Raises Error."""
-    losses = plan.losses[:_SHOWN_LOSSES]
-    if more := len(plan.losses) - len(losses):
-        losses.append(f"There are {more} more such losses.")
+    """Plan a change, apply it, and print its reports. Raises Error.
 
-    must_ask = bool(losses) and not is_confirmed
-    if must_ask and not (sys.stdin and sys.stdin.isatty()):
-        raise ConsentError("", [*losses, "Nothing was changed: to accept this, add --yes"])
-    for loss in losses:
-        warn(loss)
-    if must_ask and not await _is_accepted():
-        raise ConsentError("", ["the answer was not yes, so nothing was changed"])
-    await plan.apply(has_consent=True, on_done=on_done)
+    `is_confirmed` is --yes, and `previewed` is --fingerprint. After each answer of the user,
+    `make_plan` is called again, and must read the targets again.
+    """
+    plan = await make_plan()
+    if previewed not in (None, plan.short_fingerprint):
+        now = "".join(f" {text}" for text in _shortened(plan.effects))
+        raise StateChangedError(
+            f"a target has changed since the preview, so nothing was done.{now} Preview the change "
+            "again, or omit --fingerprint to apply it to whatever is there now"
+        )
+
+    review = plan.review()
+    fingerprint = review.fingerprint
+    must_ask = bool(plan.losses) and not is_confirmed
+    if not must_ask:
+        for loss in _shortened(plan.losses):
+            warn(loss)
+
+    while must_ask and not review.is_covered:
+        texts = _shortened([*review.losses.values(), *review.effects.values()])
+        if not (sys.stdin and sys.stdin.isatty()):
+            raise Error(" ".join([*texts, "Nothing was changed: to accept this, add --yes"]))
+        for text in texts:
+            warn(text)
+        if not await _is_accepted():
+            raise Error("the answer was not yes, so nothing was changed")
+
+        fingerprint = review.fingerprint
+        plan = await make_plan()
+        review = plan.review(fingerprint)
+        if not review.is_covered:
+            warn("nothing was done yet, because this has changed since the question")
+    await plan.apply(fingerprint, on_done)
 
 
-def print_next_step(purpose: str, verb: str, names: Sequence[str]) -> None:
+def _shortened(texts: Sequence[str]) -> list[str]:
+    more = len(texts) - _SHOWN_SENTENCES
+    return [*texts[:_SHOWN_SENTENCES], f"There are {more} more."] if more > 0 else list(texts)
+
+
+def print_next_step(
+    purpose: str, verb: str, names: Sequence[str], plan: ChangePlan | None = None
+) -> None:
     """End a preview with the command that applies exactly what it has shown."""
-    dashes = ["--"] if any(name.startswith("-") for name in names) else []
-    command = command_line(shlex.join(duolog(verb, *dashes, *names).words), CONTEXT.get())
+    flags = ["--fingerprint", plan.short_fingerprint] if plan else []
+    flags += ["--"] if any(name.startswith("-") for name in names) else []
+    command = command_line(shlex.join(duolog(verb, *flags, *names).words), CONTEXT.get())
     print_line(f"Nothing was changed. To {purpose}, run `{command}`")
 
 

@@ -123,7 +123,7 @@ duolog zk set /app/config blue
 duolog zk create -p /app/config green
 duolog zk cp /app /app --to zk.example:2181
 duolog zk rm -r /app
-duolog zk setacl /app world:anyone:r
+duolog zk setacl /app world:anyone:ra
 duolog zk multi changes.txt
 duolog zk lock /locks/backup -- ./backup.sh
 duolog zk reconfig --remove 3

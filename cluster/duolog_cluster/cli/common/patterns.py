@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from ...operations.name_patterns import matching
+from ...operations.plans import ChangePlan
 from ..output import print_line
-from .consent import print_next_step
+from .consent import add_fingerprint, print_next_step
 from .notices import say
 
 
@@ -24,16 +25,21 @@ def add_match(listing: argparse.ArgumentParser, delete: argparse.ArgumentParser)
         action="store_true",
         help="delete everything that --match selects, instead of only listing it",
     )
+    add_fingerprint(delete)
     delete.set_defaults(usage_error=delete.error)
 
 
-def to_delete(noun: str, names: Iterable[str], pattern: str, *, execute: bool) -> list[str]:
-    """Return the matching names with `execute`, and otherwise only print them."""
+def selected(names: Iterable[str], pattern: str) -> list[str]:
+    """Return the matching names, and explain patterns if there is none."""
     matches = matching(names, pattern)
     if not matches:
         say(f"no name matches {pattern!r}; * stands for any text, and ? for one character")
-    elif not execute:
-        for each in matches:
-            print_line(f"would delete {each}")
-        print_next_step("delete these", f"{noun} delete", matches)
-    return matches if execute else []
+    return matches
+
+
+def print_preview(noun: str, names: Sequence[str], plan: ChangePlan) -> None:
+    """Print what the deletion of topics or groups would destroy."""
+    for text in plan.effects + plan.losses:
+        print_line(text)
+    if names:
+        print_next_step("delete these", f"{noun} delete", names, plan)

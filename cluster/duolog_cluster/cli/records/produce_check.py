@@ -102,7 +102,11 @@ class InputCheck:
 
         warnings = storage_warnings(self._facts, self._survey, int(time.time() * 1000))
         losses = [warning.text for warning in warnings if warning.kind not in self._accepted]
-        await carry_out(ChangePlan(losses=losses), is_confirmed=self._is_confirmed)
+
+        async def make_plan() -> ChangePlan:
+            return ChangePlan(losses=losses)
+
+        await carry_out(make_plan, is_confirmed=self._is_confirmed)
         self._accepted.update(warning.kind for warning in warnings)
 
 

@@ -289,7 +289,11 @@ class _CopyRun:
 
     async def apply(self) -> None:
         """Ask about the losses, and then write. Raises Error."""
-        await carry_out(ChangePlan(losses=self._losses), is_confirmed=self._options.yes)
+
+        async def make_plan() -> ChangePlan:
+            return ChangePlan(losses=self._losses)
+
+        await carry_out(make_plan, is_confirmed=self._options.yes)
         tally = self._planner.tally
         if tally.count:
             # The receipts come first, because they need the most permissions.

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+from functools import partial
 from typing import Any, Final
 
 from duolog import ZkClient
@@ -19,8 +20,7 @@ from duolog_protocol.errors import Error, NodeExistsError, NoNodeError, NotEmpty
 from duolog_protocol.zk.paths import parent_of
 from duolog_runtime.settings.problems import UsageError
 
-from ...operations.own_state import losses_of_znodes
-from ...operations.plans import ChangePlan
+from ...operations.znode_plans import plan_write
 from ..common import sentence
 from ..common.consent import add_consent, carry_out
 from .verbs import show
@@ -68,19 +68,22 @@ async def set_quota(zk: ZkClient, options: argparse.Namespace) -> None:
     if await zk.exists(path) is None:
         raise NoNodeError(f"{path} does not exist")
     await _refuse_nested(zk, path)
-    losses = await losses_of_znodes(zk, [path], is_above_enough=True)
-    await carry_out(ChangePlan(losses=losses), is_confirmed=options.yes)
-    try:
-        data, _ = await zk.get(f"{quota_path}/{LIMITS}")
-        limits = parse(data) | given
-        await zk.set(f"{quota_path}/{LIMITS}", limits_text(limits))
-    except NoNodeError:
-        limits = given
-        await zk.ensure_path(quota_path)
-        await zk.create(f"{quota_path}/{LIMITS}", limits_text(limits))
-    with contextlib.suppress(NodeExistsError):
-        await zk.create(f"{quota_path}/{STATS}", b"count=0,bytes=0")  # the server updates it
-    _show(options, limits, None)
+
+    async def write() -> None:
+        try:
+            data, _ = await zk.get(f"{quota_path}/{LIMITS}")
+            limits = parse(data) | given
+            await zk.set(f"{quota_path}/{LIMITS}", limits_text(limits))
+        except NoNodeError:
+            limits = given
+            await zk.ensure_path(quota_path)
+            await zk.create(f"{quota_path}/{LIMITS}", limits_text(limits))
+        with contextlib.suppress(NodeExistsError):
+            await zk.create(f"{quota_path}/{STATS}", b"count=0,bytes=0")  # the server updates it
+        _show(options, limits, None)
+
+    make_plan = partial(plan_write, zk, [path], write, is_above_enough=True)
+    await carry_out(make_plan, is_confirmed=options.yes)
 
 
 def _quota_path(zk: ZkClient, path: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 
 from duolog import ZkClient
 from duolog_runtime.settings.problems import UsageError
@@ -15,7 +16,7 @@ from ...operations.znode_plans import check_acl
 from ..common.consent import add_consent
 from ..common.notices import say
 from ..common.waiting import zk_connected
-from .verbs import ACL_FORM, parse_acl, require_consent, show
+from .verbs import ACL_FORM, parse_acl, show, write_znodes
 
 
 def add_copy(verb: Callable[..., argparse.ArgumentParser]) -> None:
@@ -62,9 +63,8 @@ async def copy(zk: ZkClient, options: argparse.Namespace) -> None:
             other = await stack.enter_async_context(connecting)
         by_depth = await list_source(zk, source)
         targets = [target + znode.suffix for level in by_depth for znode in level]
-        await require_consent(other, targets, is_confirmed=options.yes)
         copying = SubtreeCopy(zk, source, other, target, acl, overwrite=options.overwrite)
-        await copying.run(by_depth)
+        await write_znodes(other, targets, partial(copying.run, by_depth), is_confirmed=options.yes)
 
     count = copying.count
     if kept := copying.kept:

@@ -1,9 +1,10 @@
 // Consumer groups, the reset of their offsets, and open transactions.
 
+import { change, remove } from "../changes.js";
 import { chart, sparkline } from "../charts.js";
 import { h } from "../dom.js";
 import { counted, duration, estimate, isUtc, number, parseTime, prose, sentence } from "../format.js";
-import { confirm, dialog, input, select } from "../forms.js";
+import { input, select } from "../forms.js";
 import { api, go } from "../page.js";
 import {
   action, actions, badge, card, column, empty, filterBox, grid, link, numeric, stats, table, topicLink,
@@ -55,7 +56,10 @@ export const group = ({ name = "" }) => ({
   title: name,
   parent: "Groups",
   load: () => api("group", { name }),
-  actions: (data) => [action("Delete group", () => remove(name), "danger"), action("Reset offsets", () => reset(name, data), "primary")],
+  actions: (data) => [
+    action("Delete group", () => remove("Delete group", "Delete", "group/delete", { name }, () => go("/groups")), "danger"),
+    action("Reset offsets", () => reset(name, data), "primary"),
+  ],
   render(data) {
     const max = data.partitions.reduce((highest, each) => Math.max(highest, each.waiting), 100);
     const partitions = [
@@ -91,13 +95,6 @@ export const group = ({ name = "" }) => ({
   },
 });
 
-function remove(name) {
-  confirm("Delete group", "Delete", ["This deletes ", h("b", name), " with its committed offsets."], async () => {
-    await api("group/delete", { name });
-    go("/groups");
-  });
-}
-
 function reset(name, { partitions, members }, chosen = {}) {
   const topics = [["", "All topics of the group"], ...new Set(partitions.map((each) => each.topic))];
   const types = { time: "datetime-local", offset: "number", shift: "number" };
@@ -108,17 +105,18 @@ function reset(name, { partitions, members }, chosen = {}) {
     select("Reset to", "to", TARGETS),
     types[to] && input(to === "time" ? `Time (${isUtc() ? "UTC" : "local"})` : sentence(to), to, { type: types[to], step: 1, required: true }),
   ];
-  dialog("Reset offsets", "Preview", fields, async (values) => {
-    const rows = await api("group/preview", { name, ...values, time: parseTime(values.time) });
-    const columns = [
-      column("Topic", "topic"), numeric("Partition", "partition"), numeric("Current", "current"),
-      numeric("New", "new", (offset) => h("b", number(offset))), numeric("New lag", "lag"),
-    ];
-    const listed = (key) => rows.filter((each) => each[key] != null).map((each) => [each.topic, each.partition, each[key]]);
-    dialog("Preview of the reset", "Apply", card(null, null, grid(columns, rows)), async (consent) => {
-      await api("group/reset", { name, offsets: listed("new"), current: listed("current"), ...consent });
-      return "The offsets were reset";
-    });
+  const columns = [
+    column("Topic", "topic"), numeric("Partition", "partition"), numeric("Current", "current"),
+    numeric("New", "new", (offset) => h("b", number(offset))), numeric("New lag", "lag"),
+  ];
+  change("Reset offsets", "Apply", "group/reset", {
+    hasPreview: true,
+    target: { name },
+    seen: "", // the plan shows the current offsets
+    fields,
+    prepare: (values) => ({ ...values, time: parseTime(values.time) }),
+    details: ({ rows }) => card(null, null, grid(columns, rows)),
+    then: () => "The offsets were reset",
   });
 }
 
@@ -126,8 +124,7 @@ export const transactions = () => ({
   title: "Transactions",
   load: () => api("transactions"),
   render(data) {
-    const abort = ({ transactional_id: name, start_time_ms }) => confirm("Abort transaction", "Abort",
-      ["This discards the records of ", h("b", name), " and fences its producer."], () => api("transaction/abort", { name, start_time_ms }));
+    const abort = (row) => remove("Abort transaction", "Abort", "transaction/abort", { name: row.transactional_id }, null, row.fingerprint);
     const open = [
       column("Transactional id", "transactional_id", (id) => h("b", id)), column("State", "state", stateBadge),
       column("Partitions", "partitions", partitionNames),

@@ -1,8 +1,9 @@
 // The forms that store a record: a new one, or a copy of an existing one.
 
+import { change } from "../changes.js";
 import { h } from "../dom.js";
 import { indented, sentence } from "../format.js";
-import { dialog, input, select, textarea, toast, valuesOf } from "../forms.js";
+import { input, select, textarea, toast, valuesOf } from "../forms.js";
 import { api } from "../page.js";
 
 const FORMATS = [["text", "Text"], "JSON", ["msgpack", "JSON as msgpack"], ["hex", "Hex"], "int32", "int64"];
@@ -24,18 +25,21 @@ function followKey(element) {
   return initial;
 }
 
-async function send(source, values, list) {
-  const { partition, offset } = await api("topic/produce", { ...source, ...values });
-  list?.opened?.element.close();
-  if (values.to === source.name) list?.start();
-  return `Stored in partition ${partition} of ${values.to} at offset ${offset}`;
-}
+const send = (title, { name, record }, seen, list, fields, prepare) => change(title, "Produce", "topic/produce", {
+  target: { name, record },
+  seen,
+  fields,
+  prepare,
+  then({ partition, offset }, { to }) {
+    list?.opened?.element.close();
+    if (to === name) list?.start();
+    return `Stored in partition ${partition} of ${to} at offset ${offset}`;
+  },
+});
 
-export function sendAgain(source, list) {
-  const { name, record, time } = source;
-  followKey(dialog("Send the record again", "Produce",
-    [h("p", "The new record has the same bytes in its key, value and headers, and the current time."), destination(source)],
-    (values) => send({ name, record, time }, values, list)));
+export async function sendAgain(source, seen, list) {
+  const note = h("p", "The new record has the same bytes in its key, value and headers, and the current time.");
+  followKey(await send("Send the record again", source, seen, list, [note, destination(source)]));
 }
 
 function partFields(title, part, draft, rows) {
@@ -61,11 +65,11 @@ function partFields(title, part, draft, rows) {
 }
 
 /** `source` has the name of the topic, and may name a record to start from. */
-export async function produce(source, list) {
+export async function produce(source, seen, list) {
   const draft = await api("record/draft", source).catch((error) => toast(sentence(error.message)));
   if (!draft) return;
-  const { name, record } = source;
-  const element = dialog(record ? "Edit and send" : "Produce record", "Produce", [
+  const { record } = source;
+  const element = await send(record ? "Edit and send" : "Produce record", source, seen, list, [
     h(".parts",
       h(".fields", partFields("Key", "key", draft.key, 3),
         textarea("Headers", "headers", draft.headers, { rows: 4, placeholder: "name=value" }), destination(draft.origin ? { name: draft.origin } : source)),
@@ -78,7 +82,7 @@ export async function produce(source, list) {
         values[part] = values[part].replace(/\r?\n/g, "\r\n");
       }
     }
-    return send({ name, record, time: draft.time }, values, list);
+    return values;
   });
   element.classList.add("wide");
   const initial = followKey(element);

@@ -156,8 +156,8 @@ export class Records {
     return this.read();
   }
 
-  render({ partitionCount, isInternal }) {
-    this.isInternal = isInternal;
+  render({ partitionCount, isInternal, fingerprint }) {
+    Object.assign(this, { isInternal, fingerprint });
     this.opened?.drawButtons();
     const hasHeaders = "headers" in parameters();
     const opener = (offset, row) => h("button.plain.opener",
@@ -248,7 +248,7 @@ export class Records {
         toggle("Headers", "headers", () => this.keepColumns()),
         h("label.toggle", h("input", { type: "checkbox", checked: isUtc(), onchange: ({ target }) => this.switchZone(target.checked) }), "UTC"),
         button("Export", () => this.withQuery(exportRecords), "small"),
-        !this.isInternal && action("Resend", () => this.withQuery(resend), "small")),
+        !this.isInternal && action("Resend", () => this.withQuery((query) => resend(query, this.fingerprint)), "small")),
       h("span.optional", control),
       h("span.optional", this.earlier.length > 0 && step("Previous", () => this.turn(false))),
       next);

@@ -1,8 +1,9 @@
 // Subjects and their versions, through the REST API of the registry.
 
+import { change, remove } from "../changes.js";
 import { h } from "../dom.js";
 import { counted, indented, json, proto } from "../format.js";
-import { checkbox, confirm, dialog, input, select, textarea } from "../forms.js";
+import { checkbox, input, select, textarea } from "../forms.js";
 import { api, go, request, url } from "../page.js";
 import { action, badge, card, column, empty, facts, filterBox, link, numeric, stats, table } from "../widgets.js";
 
@@ -10,7 +11,7 @@ const TYPES = { AVRO: "Avro", JSON: "JSON Schema", PROTOBUF: "Protobuf" };
 const LEVELS = ["NONE", ...["BACKWARD", "FORWARD", "FULL"].flatMap((each) => [each, `${each}_TRANSITIVE`])];
 const CONTEXT = 8; // unchanged lines that are shown around a difference
 
-const registry = (path, method = "GET", body = undefined) => request(method, `registry/${path}`, body);
+const registry = (path) => request("GET", `registry/${path}`);
 const versionsOf = (subject) => `subjects/${encodeURIComponent(subject)}/versions`;
 const liveVersions = (subject) => registry(versionsOf(subject)).catch((error) => (error.status === 404 ? [] : Promise.reject(error)));
 const versionLink = (text, { subject, version }) => link(text, "/schema", { subject, version });
@@ -20,7 +21,7 @@ export const schemas = ({ id }) => ({
   interval: 3000,
   load: () => Promise.all([registry(id ? "schemas?deleted=true" : "schemas?latestOnly=true"), registry("config"), registry("mode")]),
   actions: ([, config]) => [
-    action("Set compatibility", () => setLevel("config", config)),
+    action("Set compatibility", () => setLevel("", config)),
     action("Register schema", () => register({}), "primary"),
   ],
   render([all, config, { mode }]) {
@@ -41,11 +42,7 @@ export const schemas = ({ id }) => ({
 export function schema({ subject = "", version = "latest", compare = "" }) {
   const [path, configPath] = [versionsOf(subject), `config/${encodeURIComponent(subject)}`];
   let changes = null;
-  const remove = (entry) => confirm("Delete version", "Delete",
-    [`This soft deletes version ${entry.version} of `, h("b", subject), ". Its records stay readable."], async () => {
-      await registry(`${path}/${entry.version}`, "DELETE");
-      go("/schemas");
-    });
+  const removeVersion = (entry) => remove("Delete version", "Delete", "schema/delete", { subject, version: entry.version }, () => go("/schemas"));
   const load = async () => {
     const found = await Promise.all([
       registry(parseInt(version) ? `${path}/${parseInt(version)}?deleted=true` : `${path}/latest`),
@@ -61,9 +58,9 @@ export function schema({ subject = "", version = "latest", compare = "" }) {
     interval: 3000,
     load,
     actions: ([entry, versions, config]) => [
-      action("Delete subject", () => removeSubject(subject, versions), "danger"),
-      versions.includes(entry.version) && action("Delete version", () => remove(entry), "danger"),
-      action("Set compatibility", () => setLevel(configPath, config)),
+      action("Delete subject", () => removeSubject(subject), "danger"),
+      versions.includes(entry.version) && action("Delete version", () => removeVersion(entry), "danger"),
+      action("Set compatibility", () => setLevel(subject, config)),
       action("New version", () => register(entry), "primary"),
     ],
     render([entry, versions, config]) {
@@ -97,44 +94,27 @@ function differences(changes, chooser) {
     h("pre.differences", changes.lines.map(line)));
 }
 
-function removeSubject(subject, versions) {
-  const path = `subjects/${encodeURIComponent(subject)}`;
-  const fields = ({ permanent }) => [
-    h("p", "This deletes ", h("b", subject), ` with ${counted(versions.length, "version")}. `,
-      !permanent && "Its records stay readable."),
-    checkbox("Delete permanently", "permanent"),
-    permanent && [
-      h(".notice.bad", "Records with these schemas can no longer be decoded, unless another subject has the same schemas."),
-      input(`Type ${subject} to confirm`, "confirm", { required: true }),
-    ],
-  ];
-  dialog("Delete subject", "Delete", fields, async ({ permanent, confirm: typed }) => {
-    if (permanent && typed !== subject) throw new Error(`To confirm, type the name ${subject}.`);
-    if ((await liveVersions(subject)).some((each) => !versions.includes(each))) {
-      throw new Error(`${subject} has changed since it was shown, so nothing was done: look at it again.`);
-    }
-    // A permanent deletion needs a soft one first, which an earlier attempt may have made.
-    await registry(path, "DELETE").catch((error) => permanent && error.status === 404 || Promise.reject(error));
-    if (permanent) await registry(`${path}?permanent=true`, "DELETE");
-    go("/schemas");
-  }, "destroy");
-}
+const removeSubject = (subject) => change("Delete subject", "Delete", "subject/delete", {
+  target: { subject },
+  fields: checkbox("Delete permanently", "permanent"),
+  style: "destroy",
+  then: () => go("/schemas"),
+});
 
-function setLevel(path, config) {
-  dialog("Set compatibility", "Save", select("Level", "compatibility", LEVELS, config.compatibilityLevel),
-    (values) => registry(path, "PUT", values));
-}
+const setLevel = (subject, { compatibilityLevel: compatibility }) => change("Set compatibility", "Save", "schema/level", {
+  target: { subject, compatibility },
+  fields: select("Level", "compatibility", LEVELS, compatibility),
+});
 
 function register({ subject, schemaType, schema: text = "", references }) {
-  const source = schemaType === "PROTOBUF" ? text : indented(text);
-  dialog("Register schema", "Register", [
-    h(".row", input("Subject", "subject", { value: subject, required: true, placeholder: "orders-value" }),
-      select("Type", "schemaType", Object.entries(TYPES), schemaType)),
-    textarea("Schema", "schema", source, { rows: 16, required: true }),
-  ], async (values) => {
-    values.subject = values.subject.trim();
-    const { id, version } = await registry(versionsOf(values.subject), "POST", { ...values, references });
-    go(url("/schema", { subject: values.subject, version }));
-    return `The schema has the id ${id}`;
+  change("Register schema", "Register", "schema/register", {
+    target: { subject, references },
+    seen: subject ? undefined : "",
+    fields: [
+      h(".row", input("Subject", "subject", { value: subject, required: true, placeholder: "orders-value" }),
+        select("Type", "schemaType", Object.entries(TYPES), schemaType)),
+      textarea("Schema", "schema", schemaType === "PROTOBUF" ? text : indented(text), { rows: 16, required: true }),
+    ],
+    then: ({ id, ...entry }) => (go(url("/schema", entry)), `The schema has the id ${id}`),
   });
 }

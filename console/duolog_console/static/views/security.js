@@ -1,7 +1,8 @@
 // Users and ACLs.
 
+import { change, remove } from "../changes.js";
 import { h } from "../dom.js";
-import { confirm, dialog, input, select } from "../forms.js";
+import { input, select } from "../forms.js";
 import { api } from "../page.js";
 import { action, actions, badge, card, column, empty, filterBox, table, tabs } from "../widgets.js";
 
@@ -16,17 +17,18 @@ export const security = ({ tab = "users" }) => ({
   interval: 3000,
   load: () => api(tab === "acls" ? "acls" : "users"),
   actions: (data) =>
-    data.acls ? data.isEnabled && action("Create ACL", createAcl, "primary") : action("Create user", () => setPassword(), "primary"),
+    data.acls ? data.isEnabled && action("Create ACL", createAcl, "primary") : action("Create user", createUser, "primary"),
   render: (data) => [tabs(["Users", "ACLs"], tab), data.acls ? acls(data) : users(data)],
 });
 
 function users(rows) {
-  const remove = (name) => confirm("Delete user", "Delete",
-    ["This deletes the credentials of ", h("b", name), ". The user's ACLs stay."], () => api("user/delete", { name }));
   const columns = [
     column("User", "name", (name) => h("b", name)),
     column("Mechanisms", "mechanisms", (names) => names.map((each) => badge(each))),
-    actions(({ name }) => [action("Set password", () => setPassword(name), "small"), action("Delete", () => remove(name), "small.danger")]),
+    actions(({ name }) => [
+      action("Set password", () => change(`Password of ${name}`, "Save", "user/set", { target: { name }, fields: password() }), "small"),
+      action("Delete", () => remove("Delete user", "Delete", "user/delete", { name }), "small.danger"),
+    ]),
   ];
   const note = "Users from the brokers' sasl_users_file, such as the first administrator, are not listed.";
   return card(null, filterBox("Filter users"), table(columns, rows, empty("No stored users", note, "groups")),
@@ -37,25 +39,18 @@ function acls(data) {
   if (!data.isEnabled) {
     return card(null, null, empty("ACLs are off", "The brokers have no authorizer, so every client may do everything.", "security"));
   }
-  const remove = (acl) => confirm("Delete ACL", "Delete",
-    `${acl.permission} ${acl.principal} to ${words(acl.operation)} the ${words(acl.resource_type)} ${acl.resource_name}`,
-    () => api("acl/delete", acl));
   const columns = [
     column("Principal", "principal", (name) => h("b", name)),
     column("Permission", "permission", (value) => badge(words(value), value === "ALLOW" ? "good" : "bad")),
     column("Operation", "operation", words), column("Resource", "resource_type", words),
     column("Name", "resource_name", (name) => h("code", name)), column("Pattern", "pattern_type", words),
-    column("Host", "host"), actions((acl) => action("Delete", () => remove(acl), "small.danger")),
+    column("Host", "host"), actions((acl) => action("Delete", () => remove("Delete ACL", "Delete", "acl/delete", acl), "small.danger")),
   ];
   return card(null, filterBox("Filter ACLs"), table(columns, data.acls, empty("No ACLs", "An ACL grants a user access.", "security")));
 }
 
-function setPassword(name) {
-  dialog(name ? "Set password" : "Create user", "Save", [
-    input("User", "name", { value: name, readonly: Boolean(name), required: true }),
-    input("Password", "password", { type: "password", autocomplete: "new-password", required: true }),
-  ], (values) => api(name ? "user/set" : "user/create", values));
-}
+const password = () => input("Password", "password", { type: "password", autocomplete: "new-password", required: true });
+const createUser = () => change("Create user", "Save", "user/create", { seen: "", fields: [input("User", "name", { required: true }), password()] });
 
 function createAcl() {
   const fields = ({ resource_type: type }) => [
@@ -65,5 +60,5 @@ function createAcl() {
       select("Pattern", "pattern_type", ["LITERAL", "PREFIXED"])),
     type !== "CLUSTER" && input("Name", "resource_name", { required: true, placeholder: "* means all" }),
   ];
-  dialog("Create ACL", "Create", fields, (values) => api("acl/create", { resource_name: "kafka-cluster", ...values }));
+  change("Create ACL", "Create", "acl/create", { target: { resource_name: "kafka-cluster" }, seen: "", fields });
 }

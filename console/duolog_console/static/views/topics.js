@@ -1,9 +1,10 @@
 // The list of topics, one topic, and the settings of a broker.
 
+import { change, remove } from "../changes.js";
 import { chart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes, duration, estimate, number, prose, time, zoned } from "../format.js";
-import { confirm, dialog, input, textarea } from "../forms.js";
+import { input, textarea } from "../forms.js";
 import { api, go, parameters, url } from "../page.js";
 import {
   action, actions, badge, card, column, empty, filterBox, numeric, stats, table, tabs, toggle, topicLink,
@@ -22,7 +23,6 @@ function status({ offline, unwritable, outOfSync, isRefusing }) {
 }
 
 const recordCount = ({ records, recordsBound }) => estimate(records, recordsBound);
-const recordsText = (data) => `${recordCount(data)} record${data.records === 1 ? "" : "s"}`;
 
 export const topics = () => ({
   title: "Topics",
@@ -63,10 +63,10 @@ export function topic({ name = "", tab = "records" }, signal) {
     parent: "Topics",
     load: () => api("topic", { name, tab }),
     actions: (data) => [
-      action("Delete topic", () => remove(data), "danger"),
+      action("Delete topic", () => remove("Delete topic", "Delete", "topic/delete", { name }, () => go("/topics"), data.fingerprint), "danger"),
       !data.isInternal && [
         action("Empty topic", () => clear(data, records), "danger"),
-        action("Produce record", () => produce({ name }, records), "primary"),
+        action("Produce record", () => produce({ name }, data.fingerprint, records), "primary"),
       ],
     ],
     render: (data) => [
@@ -102,9 +102,11 @@ function partitions(data) {
     numeric("First offset", "start"), numeric("End offset", "end"), numeric("Size", "size", bytes),
   ];
   const field = () => input("New total", "partitions", { type: "number", min: data.partitionCount + 1, required: true });
-  const grow = () => dialog("Add partitions", "Add",
-    [h("p", "Keys will map to other partitions than before. Partitions cannot be removed."), field()],
-    (values) => api("topic/grow", { name: data.name, topic_topic_id: data.topic_id, ...values }));
+  const grow = () => change("Add partitions", "Add", "topic/grow", {
+    target: { name: data.name },
+    seen: data.fingerprint,
+    fields: [h("p", "Keys will map to other partitions than before. Partitions cannot be removed."), field()],
+  });
   return [
     card("Partitions", [legend(), action("Add partitions", grow, "small")], table(columns, data.partitions)),
     chart("Traffic", "records/s", data.traffic),
@@ -143,40 +145,31 @@ function settings(rows, edit) {
 
 function create() {
   const count = { type: "number", min: 1, placeholder: "Default of the brokers" };
-  dialog("Create topic", "Create", [
-    input("Name", "name", { required: true }),
-    h(".row", input("Partitions", "partitions", count), input("Replicas", "replicas", count)),
-    textarea("Settings", "settings", "", { placeholder: "retention.ms=86400000\ncleanup.policy=compact" }),
-  ], async (values) => {
-    await api("topic/create", values);
-    go(url("/topic", { name: values.name }));
+  change("Create topic", "Create", "topic/create", {
+    seen: "",
+    fields: [
+      input("Name", "name", { required: true }),
+      h(".row", input("Partitions", "partitions", count), input("Replicas", "replicas", count)),
+      textarea("Settings", "settings", "", { placeholder: "retention.ms=86400000\ncleanup.policy=compact" }),
+    ],
+    then: (_, { name }) => go(url("/topic", { name })),
   });
 }
 
-function alter({ name, topic_id }, setting) {
-  dialog(setting.name, "Save",
-    [h("p.muted", prose(setting.documentation)), input("Value (empty restores the default)", "value", { value: setting.value })],
-    (values) => api("topic/alter", { name, topic_id, setting: setting.name, old_value: setting.value, ...values }));
-}
+const alter = ({ name, fingerprint }, setting) => change(setting.name, "Save", "topic/alter", {
+  target: { name, setting: setting.name },
+  seen: fingerprint,
+  fields: [h("p.muted", prose(setting.documentation)), input("Value (empty restores the default)", "value", { value: setting.value })],
+});
 
-function remove(data) {
-  const { name, topic_id } = data;
-  const text = ["This deletes ", h("b", name), ` with ${recordsText(data)}. It cannot be undone.`];
-  confirm("Delete topic", "Delete", text, async (values) => {
-    await api("topic/delete", { name, topic_id, ...values });
-    go("/topics");
-  });
-}
-
-function clear(data, list) {
-  const { name, topic_id, ends, partitionCount } = data;
-  dialog("Empty topic", "Delete records", [
-    h("p", h("b", name), ` has ${recordsText(data)}. Their deletion cannot be undone. `,
-      "The topic keeps its settings, and new records continue its offsets."),
+const clear = ({ name, fingerprint, partitionCount }, list) => change("Empty topic", "Delete records", "topic/empty", {
+  target: { name },
+  seen: fingerprint,
+  isPlannedAtOnce: true,
+  style: "destroy",
+  fields: [
+    h("p", "The topic keeps its settings, and new records continue its offsets."),
     input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, placeholder: "All" }),
-  ], async (values) => {
-    await api("topic/empty", { name, topic_id, ends, ...values });
-    list?.start();
-    return "The records were deleted";
-  }, "destroy");
-}
+  ],
+  then: () => (list?.start(), "The records were deleted"),
+});
