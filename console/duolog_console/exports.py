@@ -23,7 +23,13 @@ from aiohttp import web
 from duolog import Error
 from duolog_cluster.operations.records.record_lines import lines_of
 from duolog_cluster.operations.records.scan import Query, Scan
-from duolog_cluster.operations.records.selection import HeaderText, Matches, View, header_texts
+from duolog_cluster.operations.records.selection import (
+    HeaderText,
+    Matches,
+    View,
+    header_texts,
+    names_schema,
+)
 from duolog_cluster.operations.records.tables import once_each
 from duolog_cluster.operations.records.windows import Unread
 from duolog_protocol.broker.offset_gaps import count_between
@@ -53,6 +59,7 @@ class Export:
     def __init__(self, token: str, query: Query, view: View, ranges: Json, call: Call) -> None:
         self.token, self.query, self.view = token, query, view
         self._kind = call.text("as")
+        self._cluster_id = call.monitor.reader.layout.cluster.cluster_id
         self._is_committed_only = not call.get("uncommitted", str)
         self._unread = [Unread(*each) for each in ranges["unread"]]
         self._gaps: dict[int, list[range]] = {}
@@ -139,7 +146,7 @@ class Export:
         self._count += matches.table.size
         self._left_out += len(states) - matches.table.size
         if self._kind == "jsonl":
-            return _lines(matches)
+            return _lines(matches, self._cluster_id)
         return self._csv(_columns(matches, self._kind)) if matches.table.size else b""
 
     def _csv(self, columns: Sequence[Iterable[str]]) -> bytes:
@@ -148,7 +155,7 @@ class Export:
         return ('"' + '"\r\n"'.join(rows) + '"\r\n').encode(errors="backslashreplace")
 
 
-def _lines(matches: Matches) -> bytes:
+def _lines(matches: Matches, cluster_id: str) -> bytes:
     def decoded(part: str) -> list[str | None]:
         if matches.is_plain_text(part):
             return []
@@ -158,6 +165,7 @@ def _lines(matches: Matches) -> bytes:
     return lines_of(
         matches.table,
         transaction=matches.table.transactions,
+        cluster=[cluster_id if has_schema else None for has_schema in names_schema(matches.table)],
         key_decoded=decoded("key"),
         value_decoded=decoded("value"),
     )

@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthorizationError, Producer
+from duolog import AuthorizationError, Error, Producer
 from duolog.admin.batches import MAX_BATCH_BYTES
-from duolog_cluster.operations.own_state import losses_of_writing
 from duolog_cluster.operations.plans import ChangePlan
-from duolog_cluster.operations.records.dead_letters import origin_of
+from duolog_cluster.operations.records.copy_routes import CopyOptions
+from duolog_cluster.operations.records.copying import has_returned, note_returned
+from duolog_cluster.operations.records.dead_letters import origin_of, origin_partition
+from duolog_cluster.operations.records.targets import read_facts, sample_records
 from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Found, Shown, format_of
-from duolog_cluster.operations.topic_plans import resolve_topics
+from duolog_cluster.operations.records.write_check import WriteTarget, check_write, plan_write
+from duolog_protocol.batches.batch_headers import HEADER_BYTES
+from duolog_protocol.batches.records import record_size_bytes
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
 from duolog_registry.serde import Framed, framed
@@ -27,6 +31,7 @@ from duolog_registry.serde import Framed, framed
 from .calls import Call, Change, Handler, pairs_of
 from .records import FULL_LENGTH, record_of, record_premise
 from .rendering import WRITABLE, bytes_of, is_editable
+from .resending import TIMEOUTS
 from .templates import Template
 
 _SAME: Final = "same"
@@ -59,6 +64,16 @@ async def _new_part(call: Call, subject: str) -> Json:
     return {"format": first["format"], "text": first["template"], "schemas": choices}
 
 
+async def _survives(call: Call, original: Framed, text: str, style: str) -> bool:
+    """Return whether JSON has all of a record. It lacks unknown Protobuf fields, for example."""
+    _, schema_id, message = style.split(":", 2)
+    try:
+        encoded = await call.schemas.encode(int(schema_id), text, message)
+    except RegistryError:
+        return False
+    return Counter(encoded[5:]) == Counter(original.data)  # the order of fields may differ
+
+
 async def _copied_part(
     call: Call, subject: str, data: bytes | None, used: Framed | None, shown: Shown | None
 ) -> Json:
@@ -70,6 +85,9 @@ async def _copied_part(
         own = await _choices(call, await call.schemas.with_id(shown.schema_id), used)
         choices = own + [c for c in choices if c["format"] not in {o["format"] for o in own}]
         style = next((each["format"] for each in own if each["isUsed"]), _SAME)
+        is_shown = style != _SAME and len(shown.text) <= FULL_LENGTH
+        if used and is_shown and not await _survives(call, used, shown.text, style):
+            return {"format": "hex", "text": data.hex(" "), "schemas": choices}
     elif style not in WRITABLE:
         style = _SAME
     if style == _SAME or len(shown.text) > FULL_LENGTH:
@@ -120,8 +138,8 @@ def _headers(call: Call, original: Found | None) -> list[tuple[str, bytes | None
 async def _produce(call: Call) -> ChangePlan:
     """Plan to store a record in the topic `to`, by default in `name`."""
     topic = await call.topic("to" if call.get("to", str) else "name")
-    partition = call.number("partition", -1)
-    if partition != -1 and partition not in topic.partitions:
+    partition = None if (number := call.number("partition", -1)) == -1 else number
+    if partition is not None and partition not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
     original = await record_of(call) if call.get("record", str) else None
     headers = _headers(call, original)
@@ -142,28 +160,36 @@ async def _produce(call: Call) -> ChangePlan:
 
     key, value = await encoded("key"), await encoded("value")
 
-    async def send() -> None:
-        async with _producer(call) as producer:
-            stored = await producer.send_and_wait(
-                topic.name, value, key, None if partition == -1 else partition, headers=headers
-            )
-        call.details |= {"partition": stored.partition, "offset": stored.offset}
+    target = WriteTarget(await read_facts(call.brokers, topic.name))
+    letter = original.record if original and origin_of(original.record) == topic.name else None
+    if partition is None and key is not None and len(topic.partitions) > 1:
+        await sample_records(call.brokers, target)
+        target.copies.moved_count = 1
+    if partition is None:
+        given = origin_partition(letter) if letter and letter.key == key else None
+        given = given if given in topic.partitions else None
+        partition = target.keys.partition_of(key, len(topic.partitions), given)
 
-    plan = ChangePlan(losses=losses_of_writing(topic.name))
-    await resolve_topics(call.brokers, plan, [topic.name])
+    async def send() -> None:
+        async with Producer(**arguments, max_request_size=MAX_BATCH_BYTES) as producer:
+            stored = await producer.send_and_wait(topic.name, value, key, partition, None, headers)
+        call.details |= {"partition": stored.partition, "offset": stored.offset}
+        if letter is not None:
+            try:
+                await note_returned(call.brokers, arguments, [letter], topic.name)
+            except Error as error:
+                call.details["note"] = f"Resend would return this dead letter once more: {error}"
+
+    size_bytes = HEADER_BYTES + record_size_bytes(key, value, headers)
+    target.copies.count_records([size_bytes], [key], [None], lambda _: "this form")
+    plan = plan_write([target], check_write(target, CopyOptions(topic.name, has_flags=False)))
+    if letter is not None and await has_returned(call.brokers, letter, target.facts.topic_id):
+        plan.losses.append(f"This dead letter has already returned to {topic.name}.")
     if original:
         plan.premises |= await record_premise(call, original)
+    arguments = call.client | TIMEOUTS
     plan.add(topic.name, send)
     return plan
-
-
-def _producer(call: Call) -> Producer:
-    return Producer(
-        **call.client,
-        delivery_timeout_ms=15_000,
-        max_block_ms=5_000,
-        max_request_size=MAX_BATCH_BYTES,  # the topic's limit applies
-    )
 
 
 READS: Final[dict[str, Handler]] = {"record/draft": _draft}

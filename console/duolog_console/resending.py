@@ -6,24 +6,25 @@ collect the warnings in one fingerprint. A step stores receipts, so repeating it
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
 
-from duolog_cluster.operations.own_state import losses_of_writing
-from duolog_cluster.operations.plans import ChangePlan, Figure
-from duolog_cluster.operations.records.copy_planner import CopyPlanner, CopyTally, read_facts
+from duolog_cluster.operations.plans import ChangePlan
+from duolog_cluster.operations.records.copy_planner import CopyPlanner, CopyTally
 from duolog_cluster.operations.records.copy_routes import CopyOptions
 from duolog_cluster.operations.records.copying import copier_of
 from duolog_cluster.operations.records.scan import PARTITIONS_PER_STEP, Query, Scan
 from duolog_cluster.operations.records.selection import Selection
-from duolog_cluster.operations.topic_plans import resolve_topics
+from duolog_cluster.operations.records.targets import read_facts
+from duolog_cluster.operations.records.write_check import plan_write
+from duolog_cluster.operations.topic_plans import topic_premise
 
 from .calls import Call, Change
 from .records import rows_of, start_ms_of, unread_of, view_of
 
 _RECORDS_PER_STEP: Final = 2000
-_TIMEOUTS: Final = {
+TIMEOUTS: Final[dict[str, Any]] = {
     "request_timeout_ms": 10_000,
     "delivery_timeout_ms": 15_000,
     "max_block_ms": 5_000,
@@ -42,7 +43,7 @@ async def _options_of(call: Call) -> CopyOptions:
         keeps_timestamps=False,
         repeats=bool(call.get("again", str)),
         is_continued=call.number("sent", 0) > 0,
-        can_merge=False,
+        has_flags=False,
     )
 
 
@@ -76,17 +77,13 @@ async def _step(call: Call) -> ChangePlan:
 
     async def send() -> None:
         if planner.tally.count:
-            async with copier_of(planner, copy.codec, call.client | _TIMEOUTS) as copier:
+            async with copier_of(planner, copy.codec, call.client | TIMEOUTS) as copier:
                 await copier.send(records)
                 await copier.flush()
             report(copier.tally)
 
-    plan = ChangePlan()
-    await resolve_topics(call.brokers, plan, dict.fromkeys([source, *planner.targets]))
-    plan.losses += [loss for name in planner.targets for loss in losses_of_writing(name)]
-    for warning in copy.warnings:  # consent covers the same warning in later steps
-        text = f"{warning.evidence} {warning.remedy}"
-        plan.losses.append(Figure(text, key=(warning.kind, warning.topic)))
+    plan = plan_write(planner.targets.values(), copy.warnings)
+    plan.premises |= topic_premise(source, planner.source.topic_id)
     plan.add(options.target or source, send)
     call.details["unread"] = rows_of(unread)
     report(planner.tally)

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import expect
 
-from tests.browser.steps import DIALOG, press, shows, submit
+from tests.browser.steps import DIALOG, open_dialog, press, shows, submit
 from tests.harness.any_kafka import cluster_with
 from tests.harness.web_client import Http, record
 
@@ -215,3 +215,44 @@ def test_reset_one_partition_and_empty_its_topic(page, cluster):
     page.goto("/topic?name=two")
     submit(page, "Empty topic", "Delete records")
     shows(page, "This range is empty")
+
+
+def test_an_edit_keeps_the_branch_of_a_union(page, url, cluster):
+    created, deleted = (record(name, id="int") for name in ("Created", "Deleted"))
+    schema = record("Event", note="string", what=[created, deleted])
+    schema_id = Http(cluster.schema_registry_url).register("events-value", schema)["id"]
+    prefix = b"\0" + schema_id.to_bytes(4)
+    Http(url).change("topic/create", {"name": "events", "partitions": 1})
+    cluster.produce("events", prefix + b"\6old\2\x0e")
+
+    page.goto("/topic?name=events&record=0-0")
+    open_dialog(page, "Edit and send")
+    value = page.locator(f"{DIALOG} [name=value]")
+    value.fill(value.input_value().replace("old", "new"))
+    press(page, "Produce")
+    shows(page, "Stored in partition 0 of events", "#toasts")
+    assert cluster.records("events")[-1].value == prefix + b"\6new\2\x0e"
+
+
+def test_a_repaired_dead_letter_returns_once(page, url, cluster):
+    for name in "payments", "failed":
+        Http(url).change("topic/create", {"name": name, "partitions": 1})
+    for offset, value in enumerate(["payed", "shipped"]):
+        facts = {"topic": "payments", "partition": 0, "offset": offset}
+        headers = [(f"dead_letter.{name}", str(fact).encode()) for name, fact in facts.items()]
+        cluster.produce("failed", value, headers=headers)
+
+    page.goto("/topic?name=failed&record=0-0")
+    submit(page, "Edit and send", "Produce", value="paid")
+    press(page, "Resend")
+    page.get_by_label("Return dead letters").check()
+    press(page, "Send all")
+    shows(page, "This sends up to 1 record", DIALOG)
+    press(page, "Send all")
+    shows(page, "Sent 1 record. Skipped 1 record already sent.", "#toasts")
+    assert [each.value for each in cluster.records("payments")] == [b"paid", b"shipped"]
+
+    page.goto("/topic?name=failed&record=0-1")
+    open_dialog(page, "Edit and send")
+    press(page, "Produce")
+    shows(page, "has already returned to payments", "dialog:modal")

@@ -81,8 +81,13 @@ class Restore:
         self.notes: list[str] = []
         """The steps that the restore has left undone, each with its reason."""
 
-    async def run(self, wall_ms: int, *, executes: bool) -> None:
-        """Compare the copy with its partition; with `executes`, also restore. Raises Error."""
+    async def run(
+        self, wall_ms: int, *, executes: bool, on_missing: Callable[[Record], None] | None = None
+    ) -> None:
+        """Compare the copy with its partition; with `executes`, also restore. Raises Error.
+
+        Without `executes`, `on_missing` gets each record that would be produced.
+        """
         target = await self._target(wall_ms)
         skipped = await uncommitted_batches(*self._source)
         self.uncommitted_count = len(skipped)
@@ -101,8 +106,9 @@ class Restore:
             plan.on_compared(end)
             missing = self._missing(plan, skipped)
             if not executes:
-                async for _ in missing:
-                    pass
+                async for record in missing:
+                    if on_missing and self._key.topic != CONSUMER_OFFSETS:
+                        on_missing(record)
             elif self._key.topic == CONSUMER_OFFSETS:
                 await self._commit(missing)
             elif target.is_compacted:
@@ -134,7 +140,8 @@ class Restore:
             )
         return min(max(end.end_offset, 0), self._copy.start_offset)
 
-    async def _target(self, wall_ms: int) -> RestoreTarget:
+    async def require_partition(self) -> None:
+        """Raise Error unless the copy's partition exists, and can be restored."""
         topic, partition = self._key
         if topic == TRANSACTION_STATE:
             raise Error(f"{topic} cannot be restored: restart the transactional producers instead")
@@ -148,6 +155,10 @@ class Restore:
                 "original settings and partition count (`duolog help topic create`), then run "
                 "this command again"
             )
+
+    async def _target(self, wall_ms: int) -> RestoreTarget:
+        await self.require_partition()
+        topic = self._key.topic
         described = (await self._admin.describe_configs(topic))[topic]
         settings = TopicSettings({name: setting.value for name, setting in described.items()})
         return RestoreTarget(

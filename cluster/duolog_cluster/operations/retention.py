@@ -20,7 +20,7 @@ from .phrases import counted
 from .plans import Figure
 from .record_counts import StoredRecords, read_stored
 from .samples import calls_of, read_offsets, read_resources
-from .topic_settings import CLEANUP_POLICY, TopicSettings
+from .topic_settings import CLEANUP_POLICY, RETENTION_UNITS_MS, TopicSettings
 from .topics import partitions_in, replica_sizes
 
 Changes = Mapping[str, str | None]
@@ -30,7 +30,6 @@ _DEFAULTS: Final = {
     "retention.bytes": "-1",
     CLEANUP_POLICY: "delete",
 }
-_UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
 
 
 def affects_records(changes: Changes, source: am.ConfigSource) -> bool:
@@ -88,7 +87,7 @@ def _value(setting: am.DescribedConfig, changes: Changes, source: am.ConfigSourc
         return value
     for synonym in setting.synonyms:
         if synonym.value is not None and (synonym.name, synonym.source) != (name, source):
-            unit_ms = _UNITS_MS.get(synonym.name)
+            unit_ms = RETENTION_UNITS_MS.get(synonym.name)
             return str(int(synonym.value) * unit_ms) if unit_ms else synonym.value
     return _DEFAULTS[setting.name]
 

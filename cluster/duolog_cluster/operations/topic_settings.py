@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.errors import AuthorizationError
@@ -11,6 +12,7 @@ if TYPE_CHECKING:
     from duolog import Admin
 
 CLEANUP_POLICY: Final = "cleanup.policy"
+RETENTION_UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
 _DEFAULT_MAX_MESSAGE_BYTES: Final = 1_048_588
 
 
@@ -34,6 +36,15 @@ class TopicSettings:
         self._max_age_ms = self.limit("message.timestamp.before.max.ms")
         self._max_advance_ms = self.limit("message.timestamp.after.max.ms")
 
+    @classmethod
+    def of_broker(cls, values: Mapping[str, str]) -> TopicSettings:
+        """Return the settings that a new topic gets from those of a broker."""
+        own = {name.removeprefix("log."): value for name, value in values.items() if value}
+        for name, unit_ms in RETENTION_UNITS_MS.items():
+            if values.get(name):
+                own.setdefault("retention.ms", str(int(values[name]) * unit_ms))
+        return cls(own | {"max.message.bytes": values.get("message.max.bytes")})
+
     @property
     def may_be_compacted(self) -> bool:
         """Whether the cleanup policy includes compaction, or is unknown."""
@@ -48,6 +59,15 @@ class TopicSettings:
         """Return a numeric setting; None if it is unknown or negative, which means unlimited."""
         text = self.values.get(name, "").strip().removeprefix("+")
         return int(text) if text.isdecimal() else None
+
+    def may_refuse(
+        self, size_bytes: int, timestamps: Iterable[int | None] = (), *, lacks_key: bool
+    ) -> bool:
+        """Return whether a setting speaks against records, of which the largest has this size."""
+        if size_bytes > self.max_message_bytes or (lacks_key and self.is_compacted):
+            return True
+        now_ms = int(time.time() * 1000)
+        return any(ms is not None and self.refuses_timestamp(ms, now_ms) for ms in timestamps)
 
     def refuses_timestamp(self, timestamp_ms: int, now_ms: int) -> bool:
         """Return whether a timestamp is too far from the broker's clock."""

@@ -60,7 +60,7 @@ async def test_a_failed_record_is_reported_before_the_input_ends(duolog: Shell) 
     await duolog("topic", "create", "a", "-c", "max.message.bytes=100")
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "duolog_cluster", "produce", "a", stdin=pipe, stderr=pipe
+        sys.executable, "-m", "duolog_cluster", "produce", "a", "-y", stdin=pipe, stderr=pipe
     )
     assert process.stdin is not None and process.stderr is not None
     try:
@@ -236,7 +236,7 @@ async def test_a_missing_topic_is_reported_immediately(
 ) -> None:
     wrong = await duolog.fails("produce", "no good", given=b"a\n")
     assert "topic 'no good' is invalid: use only" in wrong
-    monkeypatch.setattr("duolog_cluster.cli.records.produce._TOPIC_SECONDS", 0.05)
+    monkeypatch.setattr("duolog_cluster.cli.records.produce_check.TOPIC_SECONDS", 0.05)
     assert "topic 'nowhere'" in await duolog.fails("consume", "nowhere")
     missing = await duolog.fails("produce", "nowhere", given=b"a\n")
     assert "topic 'nowhere' does not exist" in missing

@@ -56,6 +56,75 @@ async def test_a_repetition_names_what_the_source_has_deleted_meanwhile(duolog):
         await admin.delete_records({TopicPartition("t", 0): 4})
     done = await duolog.try_("topic", "copy", "t", "u")
     assert done.out == "copied 1 record\n" and "t-0 has deleted the offsets 2 to 3" in done.errors
+    assert done.code == 1
+
+
+async def test_a_deleted_marker_or_what_a_filter_has_left_out_is_no_gap(duolog):
+    await duolog("topic", "create", "t", "-p", "1")
+    await duolog("produce", "t", given=lines("a", "b"))
+    await duolog("topic", "copy", "t", "marked")
+    await duolog("topic", "copy", "marked", "all")
+    await duolog("topic", "copy", "marked", "some", "--search", "a")
+    async with Admin(**duolog.cluster.client_settings()) as admin:
+        await admin.delete_records({TopicPartition("marked", 0): 3})
+    assert await duolog("topic", "copy", "marked", "all") == "copied 0 records\n"
+    assert await duolog("topic", "copy", "marked", "some", "--search", "a") == "copied 0 records\n"
+
+
+async def test_a_new_target_keeps_the_timestamps_of_a_brokers_clock(duolog):
+    await duolog("topic", "create", "t", "-c", "message.timestamp.type=LogAppendTime")
+    for value in "ab":
+        await duolog("produce", "t", given=lines(value))
+        await duolog("topic", "copy", "t", "u")
+    times = [await duolog("consume", topic, "-e", "-f", "%T ") for topic in "tu"]
+    assert times[0] == times[1]
+
+
+async def test_a_dead_letter_that_was_repaired_in_a_file_counts_as_returned(duolog):
+    await duolog("topic", "create", "dead", "orders", "-p", "1")
+    await add_letter(duolog, b"payed", 0, "mailer")
+    await add_letter(duolog, b"shipped", 1, "mailer")
+    await add_letter(duolog, b"payed", 0, "ledger")
+    export = await duolog("consume", "dead", "-c", "1", "-J")
+    await duolog("produce", "orders", "-J", given=export.replace("payed", "paid").encode())
+    await duolog("topic", "copy", "dead", "--to-origin")
+    assert await duolog("consume", "orders", "-e") == "paid\nshipped\n"
+
+
+async def test_a_refused_import_creates_no_topic(duolog):
+    async with Cluster() as other:
+        to = "-b", other.bootstrap_servers
+        for line, cause, remedy in [
+            ('{"value": "a", "partition": 2}', "no partition 2", "create -p 3 t"),
+            ('{"value": "a", "timestamp": 5}', "may expire", "create -p 1 -c retention.ms=-1 t"),
+        ]:
+            refusal = await duolog.fails("produce", "t", "-J", *to, given=lines(line))
+            assert cause in refusal and remedy in refusal
+        assert not (await duolog("topic", "list", *to)).split()
+
+
+async def test_a_partition_in_a_file_is_an_order_unless_it_is_an_export(duolog):
+    await duolog("topic", "create", "t", "-p", "3", "-c", "cleanup.policy=compact")
+    await duolog("produce", "t", "-p", "2", "-k", "a", given=b"old")
+    line = {"key": "a", "value": "new", "partition": 0}
+    assert "another partition" in await duolog.fails(
+        "produce", "t", "-J", given=lines(json.dumps(line))
+    )
+    await duolog("produce", "t", "-J", given=lines(json.dumps(line | {"offset": 9})))
+    await duolog("produce", "t", "-Z", "-k", "a", given=b"\n")
+    assert await duolog("consume", "t", "-e", "-f", "%p") == "222"
+
+
+async def test_a_user_who_may_only_write_can_produce(duolog, monkeypatch):
+    monkeypatch.setenv("DUOLOG_PASSWORD", "secret")
+    users, acls = {"ann": "secret"}, [("ann", "WRITE", "TOPIC", "t")]
+    async with Cluster(security="SASL_PLAINTEXT", users=users, acls=acls, topics={"t": 3}) as other:
+        login = "--security-protocol=SASL_PLAINTEXT", "--sasl-plain-username=ann"
+        words = "produce", "t", "-K:", "-b", other.bootstrap_servers, *login
+        await duolog(*words, given=b"a:1")
+        done = await duolog.try_(*words, given=b"a:2")
+        assert done.code == 0 and "no key of t could be read" in done.errors
+        assert [record.value for record in await other.records("t")] == [b"1", b"2"]
 
 
 async def test_an_open_transaction_neither_counts_nor_hides_later_receipts(duolog):

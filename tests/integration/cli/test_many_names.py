@@ -122,7 +122,7 @@ async def test_a_file_that_is_read_twice_is_checked_and_sent_exactly(duolog, mon
     lines = "".join(f"k{number}|v|{number}\r\n" for number in range(40))
 
     refused = await duolog.fails("produce", "t", "-K|", given=f"{lines}no key\n".encode())
-    assert "Nothing was changed" in refused
+    assert "without a key, the first at stdin:41" in refused
     await duolog("produce", "t", "-K|", given=lines.encode())
     stored = await duolog("consume", "t", "-e", "-f", r"%k=%s\n")
     assert stored == "".join(f"k{number}=v|{number}\n" for number in range(40))

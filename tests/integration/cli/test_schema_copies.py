@@ -205,3 +205,19 @@ async def test_register_reads_the_form_of_the_rest_api(duolog, two, tmp_path):
     file.write_text('{"schema": {"type": "string"}}')
     refusal = await duolog.fails("schema", "register", "w-value", str(file), *target)
     assert '"schema" must be a string' in refusal
+
+
+async def test_an_export_enters_another_cluster_only_if_its_schema_ids_hold(duolog, two):
+    for registry in two.source, two.target:
+        await register(registry, "refund-0", avro("Refund0", amount="int"))
+    await duolog(*two.encode, "--value-subject", "refund-0", given=b'{"amount": 7}')
+    await duolog("topic", "create", "u", "-p", "3", "-b", two.other.bootstrap_servers)
+    plain = (await duolog("consume", "t", "-e", "-J")).encode()
+    decoded = (await duolog("consume", "t", "-e", "-J", *two.encode[2:])).encode()
+
+    await duolog("produce", "t", "-J", given=plain)
+    elsewhere = "produce", "u", "-J", *two.decode[3:]
+    assert "export with --decode" in await duolog.fails(*elsewhere, "--yes", given=plain)
+    await duolog(*elsewhere, given=decoded)
+    await duolog(*elsewhere, "--ignore", "value-schema", given=plain)
+    assert await duolog(*two.decode) == '{"amount": 7}\n' * 2

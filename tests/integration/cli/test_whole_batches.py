@@ -156,7 +156,7 @@ async def test_batches_arrive_unchanged_in_any_codec(duolog, monkeypatch, option
     ],
 )
 async def test_both_ways_warn_of_the_same(duolog, monkeypatch, setting):
-    monkeypatch.setattr("duolog_cluster.operations.records.copy_plan.period", lambda _ms: "long")
+    monkeypatch.setattr("duolog_cluster.operations.records.write_check.period", lambda _ms: "long")
     await fill(duolog)
     await duolog("topic", "create", "u", "-p", "2", "-c", setting)
     plan = await duolog.try_("topic", "copy", "t", "u", "--dry-run")

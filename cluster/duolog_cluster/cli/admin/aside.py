@@ -15,14 +15,19 @@ from functools import partial
 from typing import Final
 
 from duolog import Admin, Consumer, Producer
+from duolog.admin.batches import Brokers
+from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.broker.set_aside_messages import SetAsideCopy
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import duolog
 from duolog_runtime.clocks import RealClock
 
 from ...operations.cluster_state import counted, read_state
-from ...operations.plans import ChangePlan
+from ...operations.plans import ChangePlan, Figure
+from ...operations.records.copy_routes import CopyOptions, route
 from ...operations.records.record_lines import line_of
+from ...operations.records.targets import read_target
+from ...operations.records.write_check import check_write, plan_write
 from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.samples import calls_of
@@ -30,7 +35,7 @@ from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ...operations.topic_settings import read_topic_settings
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.consent import add_consent, carry_out, print_next_step
-from ..common.notices import say
+from ..common.notices import say, warn
 from ..common.waiting import admin_of
 from ..output import print_line
 from ..remedies import rendered
@@ -86,7 +91,7 @@ def _parser() -> argparse.ArgumentParser:
         "permanently delete a set-aside copy",
         "The command asks first if the copy has records that the partition lacks.",
     )
-    add_consent(delete)
+    add_consent(restore, delete)
     delete.set_defaults(action=_delete)
     for each in (restore, read, delete):
         each.add_argument("broker", type=int, metavar="BROKER", help="id of the broker")
@@ -172,9 +177,43 @@ def _restore_of(admin: Admin, options: argparse.Namespace, copy: SetAsideCopy) -
 
 async def _restore(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
-        copy = await _find(admin, options)
-        restore = _restore_of(admin, options, copy)
-        await restore.run(RealClock().wall_ms(), executes=options.execute)
+        if options.execute:
+            await carry_out(partial(_plan_restore, admin, options), is_confirmed=options.yes)
+        else:
+            await _plan_restore(admin, options)
+
+
+async def _plan_restore(admin: Brokers, options: argparse.Namespace) -> ChangePlan:
+    """Without --execute, this also prints the plan."""
+    copy = await _find(admin, options)
+    preview, restore = _restore_of(admin, options, copy), _restore_of(admin, options, copy)
+    await preview.require_partition()
+    target = await read_target(admin, copy.topic)
+    target.copies.last_partition = copy.partition
+    choices = CopyOptions(copy.topic, has_flags=False)
+
+    def add(record: Record) -> None:
+        routed = route(record, target.facts, target.facts, choices)
+        target.copies.add([routed], target.facts, needs_placement=False)
+        target.count_split([record.key], [record.partition])
+        target.copies.note_places([record.key], [record.partition])
+
+    async def execute() -> None:
+        await restore.run(RealClock().wall_ms(), executes=True)
+        _report(options, copy, restore)
+
+    await preview.run(RealClock().wall_ms(), executes=False, on_missing=add)
+    plan = plan_write([target], check_write(target, choices))
+    plan.losses = [x for x in plan.losses if isinstance(x, Figure)]  # these are its own records
+    plan.add(copy.name, execute)
+    if not options.execute:
+        for loss in plan.losses:
+            warn(loss)
+        _report(options, copy, preview)
+    return plan
+
+
+def _report(options: argparse.Namespace, copy: SetAsideCopy, restore: Restore) -> None:
     counts = restore.counts
     missing = counted(counts.pop(RecordStatus.MISSING, 0), "record")
     verb = "restored" if options.execute else "would restore"

@@ -90,6 +90,7 @@ def choose_cluster(given: dict[str, Any], read_file: ReadFile) -> None:
     if any(map(given.get, _SCHEMA_OPTIONS)) and "registry" not in flags:
         needed.append("registry")
     copies_schemas = given.get("to") or given.get("to_registry")
+    copies_schemas = copies_schemas or (given.get("imports_records") and given["json_lines"])
     sources = _Sources(given, read_file, needed)
     chosen = sources.choose(flags, main)
     if chosen.login is not None:

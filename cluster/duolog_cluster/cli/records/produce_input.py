@@ -12,6 +12,7 @@ from duolog import Error
 from duolog.producer.bulk import RecordColumns
 
 from ...operations.record_line_parsing import parse_lines
+from ...operations.records.dead_letters import TOPIC_HEADERS
 from ...operations.records.record_lines import is_entry
 from ..common.text_input import Line, Lines, read_lines, read_pieces
 
@@ -39,7 +40,11 @@ class Chunk(NamedTuple):
     """Records, and the size of the input that they came from."""
 
     records: RecordColumns
-    input_bytes: int
+    input_bytes: int = 0
+    is_export: bool = False
+    """Whether the records have offsets, so that their partitions only say where they once were."""
+    lines: Sequence[dict[str, Any]] = ()
+    """The JSON of each record, if any of them can have a schema or be a dead letter."""
 
 
 class _WrongLine(NamedTuple):
@@ -55,6 +60,7 @@ class InputFormat(NamedTuple):
     """The options of the command that say what a line means."""
 
     max_bytes: int
+    request_bytes: int
     delimiter: bytes | None = None
     """None for lines, and empty for whole files."""
     is_json: bool = False
@@ -115,17 +121,19 @@ class InputReader:
 
             failure = None
             if form.is_json:
-                records, failure = self._json_records(labels, lines.contents)
+                chunk, failure = self._json_records(labels, lines.contents)
             elif form.entry_of_line:
                 records, failure = _script_records(labels, lines, form.entry_of_line)
+                chunk = Chunk(records)
             else:
                 if form.delimiter is None and not self._is_outline:
                     self._look_for_mistakes(lines)
                 records = self._plain_records(labels, lines.contents)
                 if self._serde is not None:
                     records, failure = await self._encoded(self._serde, records)
+                chunk = Chunk(records)
 
-            yield Chunk(records, len(lines) + sum(map(len, lines.contents)))
+            yield chunk._replace(input_bytes=len(lines) + sum(map(len, lines.contents)))
             if failure is not None:
                 raise Error(f"{self.place_of(failure.label)}: {failure.error}") from failure.error
 
@@ -180,7 +188,9 @@ class InputReader:
                 return _selected(records, [True] * at), failure
         return records, None
 
-    def _json_records(self, labels: list[int], contents: list[bytes]) -> _Outcome:
+    def _json_records(
+        self, labels: list[int], contents: list[bytes]
+    ) -> tuple[Chunk, _WrongLine | None]:
         with suppress(Error, RecursionError):
             return self._parsed(labels, contents), None
 
@@ -193,13 +203,13 @@ class InputReader:
                 return self._parsed(labels[:at], contents[:at]), _WrongLine(label, error)
         raise AssertionError(f"no line from {self.place_of(labels[0])} on is wrong by itself")
 
-    def _parsed(self, labels: list[int], contents: list[bytes]) -> RecordColumns:
+    def _parsed(self, labels: list[int], contents: list[bytes]) -> Chunk:
         """Return the records of lines of --json-lines, without the empty ones. Raises Error."""
         form = self._form
         lines = list(map(bytes.strip, contents))
         labels = list(compress(labels, lines))
         parsed = parse_lines([*filter(None, lines)], is_value_optional=form.has_tombstones)
-        keys, values, headers, partitions, timestamps, names, _ = parsed
+        keys, values, headers, partitions, timestamps, names, objects = parsed
         self._has_decoded |= not names.isdisjoint(("key_decoded", "value_decoded"))
 
         if form.key is not None:
@@ -212,7 +222,14 @@ class InputReader:
             partitions = [form.partition] * len(labels)
         if "timestamp" in form.ignored:
             timestamps = [None] * len(labels)
-        return RecordColumns(labels, keys, values, headers, partitions, timestamps)
+
+        # A topic has dead letters throughout, so the first and the last line tell.
+        has_letters = any(
+            name in TOPIC_HEADERS for x in headers[:1] + headers[-1:] for name, _ in x
+        )
+        has_past = has_letters or not names.isdisjoint(("cluster", "key_decoded", "value_decoded"))
+        records = RecordColumns(labels, keys, values, headers, partitions, timestamps)
+        return Chunk(records, is_export="offset" in names, lines=objects if has_past else ())
 
     def notes(self) -> Iterator[str]:
         """Yield what the user may not expect in the stored records."""

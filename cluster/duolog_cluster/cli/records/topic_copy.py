@@ -15,20 +15,20 @@ from duolog import AuthorizationError
 from duolog.admin.batches import Brokers
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.errors import UnknownTopicOrPartitionError
-from duolog_protocol.remedies import render
+from duolog_protocol.remedies import render, topic_change
 from duolog_runtime.settings.problems import UsageError
 
-from ...operations.own_state import losses_of_writing
 from ...operations.phrases import counted
 from ...operations.plans import ChangePlan
-from ...operations.records.copy_plan import CopyPlan
-from ...operations.records.copy_planner import CopyPlanner, CopyTally, read_facts
-from ...operations.records.copy_routes import PARTITIONERS, CopyOptions
+from ...operations.records.copy_planner import CopyPlanner, CopyTally
+from ...operations.records.copy_routes import CopyOptions
 from ...operations.records.copying import Copier, copier_of
 from ...operations.records.schema_copy import PARTS, Registries, SchemaCopy
 from ...operations.records.tables import RecordTable
+from ...operations.records.targets import read_facts
 from ...operations.records.topic_clone import Clone, plan_clone
 from ...operations.records.windows import Batch
+from ...operations.records.write_check import CopyPlan, plan_write
 from ..admin.layout import retried
 from ..common.consent import carry_out
 from ..common.notices import say, warn
@@ -37,6 +37,7 @@ from ..common.waiting import connected
 from ..interrupts import before_termination
 from ..remedies import CONTEXT
 from .committed_records import CommittedRecords, SourceOptions, add_selection, opened_source
+from .produce_check import add_partitioner
 from .schema_options import registries_for
 
 _NEW_TOPIC_SECONDS: Final = 10
@@ -88,13 +89,7 @@ def add_copy(copy: argparse.ArgumentParser) -> None:
         help="don't preserve this field of the source records, or don't map the schema ids of "
         "their keys or values; repeatable",
     )
-    copy.add_argument(
-        "--partitioner",
-        choices=list(PARTITIONERS),
-        default="murmur2",
-        help="hash function for repartitioning by key; librdkafka uses crc32 (default: murmur2, "
-        "as in Kafka's Java client)",
-    )
+    add_partitioner(copy)
     copy.add_argument(
         "--compression",
         choices=["none", "gzip", "snappy", "lz4", "zstd"],
@@ -140,12 +135,16 @@ async def _copy(options: argparse.Namespace) -> None:
             rule = f"TARGET must differ from the source topic, but both are {source.name!r}"
             raise UsageError("TARGET", source.name, rule)
 
-        run = _CopyRun(options, records, CopyPlanner(admin, source, choices), other, stack)
-        await run.check(is_elsewhere=is_elsewhere)
+        def new_run() -> _CopyRun:
+            return _CopyRun(options, records, CopyPlanner(admin, source, choices), other, stack)
+
         if options.dry_run:
-            run.print_plan()
+            run = new_run()
+            run.print_plan(await run.check(is_elsewhere=is_elsewhere))
         else:
-            await run.apply()
+            await carry_out(
+                lambda: new_run().check(is_elsewhere=is_elsewhere), is_confirmed=options.yes
+            )
 
 
 async def _has_topic(admin: Brokers, name: str, topic_id: str) -> bool:
@@ -162,7 +161,7 @@ class _HasSchemasError(Exception):
 
 
 class _CopyRun:
-    """One run of the command: `check`, and then `print_plan` or `apply`."""
+    """One run of the command: `check`, and then `print_plan` or the plan's step."""
 
     def __init__(
         self,
@@ -183,9 +182,9 @@ class _CopyRun:
         self._schemas = SchemaCopy(records.topic, ())
         self._registries: Registries | None = None
         self._plan: CopyPlan
-        self._losses: list[str] = []
+        self._gaps: list[str] = []
 
-    async def check(self, *, is_elsewhere: bool) -> None:
+    async def check(self, *, is_elsewhere: bool) -> ChangePlan:
         """Make the plan, and change nothing. Raises Error."""
         options, planner = self._options, self._planner
         if self._target_registry:
@@ -206,18 +205,28 @@ class _CopyRun:
 
         await planner.start()
         await self._find_target(is_elsewhere=is_elsewhere)
-        for gap in await planner.gaps(self._records.admin):
-            warn(gap)
+        self._gaps = await planner.gaps(self._records.admin, self._records.ends)
+        if options.dry_run or not self._is_complete:  # a narrower copy may have left them out
+            for gap in self._gaps:
+                warn(gap)
+            self._gaps = []
         if not await self._check_batches(has_other_registry=has_other_registry):
             await self._records.read("checking", add)
         self._records.say_notes()
         self._plan = await planner.plan(self._records.reader.codecs)
 
         # A command in a remedy must reach the target's cluster, and not the source's.
-        self._losses = [render(warning.text, self._context) for warning in self._plan.warnings]
-        self._losses += [loss for name in planner.targets for loss in losses_of_writing(name)]
+        for_target = partial(render, context=self._context)
+        plan = plan_write(planner.targets.values(), self._plan.warnings, for_target)
         if self._schemas.is_needed:
-            await self._check_schemas()
+            plan.losses += await self._check_schemas()
+        plan.add(planner.options.target or planner.source.name, self._apply)
+        return plan
+
+    @property
+    def _is_complete(self) -> bool:
+        """Whether the copy takes all records of its partitions."""
+        return self._records.has_whole_batches and not self._options.offsets
 
     async def _check_batches(self, *, has_other_registry: bool) -> bool:
         """Plan a copy that changes no record. Returns False if this one may."""
@@ -247,8 +256,14 @@ class _CopyRun:
         if name is None:
             return
         if self._options.no_records or name not in await planner.admin.list_topics():
+            keeps_timestamps = planner.options.keeps_timestamps and not self._options.no_records
             self._clone = await plan_clone(
-                self._records.admin, planner.source, planner.admin, name, is_elsewhere=is_elsewhere
+                self._records.admin,
+                planner.source,
+                planner.admin,
+                name,
+                is_elsewhere=is_elsewhere,
+                keeps_timestamps=keeps_timestamps,
             )
             planner.expect_new(self._clone.facts)
             if dropped := ", ".join(self._clone.dropped):
@@ -256,22 +271,25 @@ class _CopyRun:
             return
 
         target = await planner.read_target(name)
+        reason = ""
         if target.facts.partitions_count != planner.source.partitions_count:
-            say(
-                f"{name} has a different number of partitions, so records are repartitioned by "
-                f"key, using {planner.options.partitioner}"
-            )
+            reason = "has a different number of partitions"
+        elif await planner.follow_keys(self._records.admin, target):
+            reason = "keeps its keys in other partitions"
+        if reason:
+            partitioner = planner.options.partitioner or target.keys.partitioner
+            say(f"{name} {reason}, so records are repartitioned by key, using {partitioner}")
 
-    async def _check_schemas(self) -> None:
+    async def _check_schemas(self) -> list[str]:
         urls = {"-r": self._options.registry, "--to-registry": self._target_registry}
         if missing := [flag for flag, url in urls.items() if not url]:
             raise self._schemas.refusal_without(missing)
         self._registries = await self._stack.enter_async_context(registries_for(*urls.values()))
-        self._losses += await self._schemas.plan(self._registries)
+        return await self._schemas.plan(self._registries)
 
-    def print_plan(self) -> None:
-        """Print what `apply` would do."""
-        for loss in self._losses:
+    def print_plan(self, plan: ChangePlan) -> None:
+        """Print what the plan would do."""
+        for loss in plan.losses:
             warn(loss)
         if subjects := self._schemas.missing_subjects:
             print(f"would register {counted(len(subjects), 'schema')}")
@@ -287,13 +305,7 @@ class _CopyRun:
         for omission in self._planner.tally.omissions():
             say(omission)
 
-    async def apply(self) -> None:
-        """Ask about the losses, and then write. Raises Error."""
-
-        async def make_plan() -> ChangePlan:
-            return ChangePlan(losses=self._losses)
-
-        await carry_out(make_plan, is_confirmed=self._options.yes)
+    async def _apply(self) -> None:
         tally = self._planner.tally
         if tally.count:
             # The receipts come first, because they need the most permissions.
@@ -306,7 +318,7 @@ class _CopyRun:
             await self._prepare_target()
             if not self._options.no_records:
                 _report(tally)
-        self._records.require_complete(tally.omissions())
+        self._records.require_complete(self._gaps + tally.omissions())
 
     async def _prepare_target(self) -> None:
         if self._registries and (count := await self._schemas.register(self._registries.target)):
@@ -315,6 +327,13 @@ class _CopyRun:
             admin, name = self._planner.admin, self._clone.topic.name
             await admin.create_topics(self._clone.topic)
             print(f"created {name}", flush=True)
+            if (
+                self._planner.source.settings.sets_timestamps
+                != self._clone.facts.settings.sets_timestamps
+            ):
+                change = topic_change(name, "-c", "message.timestamp.type=LogAppendTime")
+                text = f"{name} keeps the copies' timestamps; after the last copy, run {change}"
+                say(render(text, self._context))
             (created,) = await retried(lambda: admin.describe_topics(name), _NEW_TOPIC_SECONDS)
             self._planner.targets[name].facts.topic_id = created.topic_id
 
@@ -342,6 +361,9 @@ class _CopyRun:
                     await self._records.read_batches("copying", send_batches)
                 else:
                     await self._records.read("copying", send, is_merged=self._plan.is_merged)
+                target = self._planner.targets.get(self._planner.options.target or "")
+                if target and self._is_complete and not self._records.reader.has_skipped:
+                    copier.cover(target.facts, self._records.ends)
                 await copier.flush()
         except BaseException:
             report_stop()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -21,21 +21,15 @@ from ..own_state import RECEIPTS_TOPIC
 from ..phrases import counted
 from ..plans import listed
 from ..resets import offsets_at
-from ..samples import count_offsets
-from ..topic_settings import TopicSettings, read_topic_settings
-from .batches import next_records
-from .copy_plan import CopyPlan, CopyTarget, Survey, plan_copy
 from .copy_routes import CopyOptions, RoutedRecord, TopicFacts, keeps_partitions, route
 from .dead_letters import FailedRecord, failed_record_of
 from .receipts import TRANSACTIONAL_ID_PREFIX, Receipts, read_receipts
-from .scan import Query, Scan
-from .selection import Selection
 from .tables import RecordTable
+from .targets import read_target, sample_records
 from .whole_batches import summary_of
-from .windows import Batch, Unread
+from .windows import Batch
+from .write_check import CopyPlan, Survey, WriteTarget, plan_copy
 
-_SAMPLED_PARTITIONS: Final = 8
-_SAMPLED_OFFSETS: Final = 20
 _WITHOUT_RECEIPTS: Final = "add --again to copy without receipts, which can duplicate records"
 _PERMISSIONS: Final = (
     f"A copy keeps receipts in transactions, so get CREATE, READ and WRITE on the topic "
@@ -54,15 +48,6 @@ def needing_receipts() -> Iterator[None]:
     except Error as error:
         error.add_note(f"if the cluster can't store transactions, {_WITHOUT_RECEIPTS}")
         raise
-
-
-async def read_facts(admin: Brokers, name: str) -> TopicFacts:
-    """Describe a topic. Raises Error if it does not exist."""
-    (topic,) = await admin.describe_topics(name)
-    settings = TopicSettings({})
-    with suppress(Error):  # a copy needs no permission for the settings
-        settings = await read_topic_settings(admin, name)
-    return TopicFacts(name, len(topic.partitions), settings, topic.topic_id)
 
 
 def count_copied(batch: Batch, target: TopicFacts, receipts: Receipts | None) -> int:
@@ -104,7 +89,7 @@ class CopyPlanner:
         self.admin = admin
         self.source = source
         self.options = options
-        self.targets: dict[str, CopyTarget] = {}
+        self.targets: dict[str, WriteTarget] = {}
         self.tally = CopyTally()
         self._receipts: Receipts | None = None
         self._missing: set[str] = set()
@@ -116,14 +101,16 @@ class CopyPlanner:
         with needing_receipts():
             self._receipts = await read_receipts(self.admin, self._id_of(self.source))
 
-    async def gaps(self, source_admin: Brokers) -> list[str]:
+    async def gaps(self, source_admin: Brokers, selected: Collection[int]) -> list[str]:
         """Describe what the source has deleted behind the last copied records. Raises Error."""
         target = self.targets.get(self.options.target or "")
         if self._receipts is None or target is None:
             return []
         ends = self._receipts.ends(target.facts.topic_id)
-        partitions = [TopicPartition(self.source.name, number) for number in ends]
-        starts = await offsets_at(source_admin, partitions, OffsetSpec.EARLIEST) if ends else {}
+        partitions = [TopicPartition(self.source.name, n) for n in ends if n in selected]
+        starts = (
+            await offsets_at(source_admin, partitions, OffsetSpec.EARLIEST) if partitions else {}
+        )
         return [
             f"{tp.topic}-{tp.partition} has deleted the offsets {ends[tp.partition]} to "
             f"{start - 1}, so {target.facts.name} lacks any records that they had"
@@ -138,11 +125,11 @@ class CopyPlanner:
 
     def expect_new(self, facts: TopicFacts) -> None:
         """Plan for a target that will be created."""
-        self.targets[facts.name] = CopyTarget(facts)
+        self.targets[facts.name] = WriteTarget(facts)
 
     def target_for(
         self, record: Record, receipts: Receipts | None, tally: CopyTally
-    ) -> tuple[CopyTarget | None, FailedRecord | None]:
+    ) -> tuple[WriteTarget | None, FailedRecord | None]:
         """Return the target that lacks a record, or count why there is none.
 
         The second result is the original of a dead letter that returns to it.
@@ -189,14 +176,14 @@ class CopyPlanner:
         return copies
 
     @property
-    def unchanged_target(self) -> CopyTarget | None:
+    def unchanged_target(self) -> WriteTarget | None:
         """The target, if the records keep their fields and partitions there."""
         target = self.targets.get(self.options.target or "")
         if target is None or not self.options.keeps_fields:
             return None
         return target if keeps_partitions(self.source, target.facts, self.options) else None
 
-    def target_for_all(self, table: RecordTable, receipts: Receipts | None) -> CopyTarget | None:
+    def target_for_all(self, table: RecordTable, receipts: Receipts | None) -> WriteTarget | None:
         """Return the target if it lacks all records of a table, and their fields need no change."""
         target = self.targets.get(self.options.target or "")
         if target is None or not self.options.keeps_fields:
@@ -224,6 +211,7 @@ class CopyPlanner:
         assert target is not None, self.options
         facts, others = target.facts, list[Batch]()
         needs_sizes = facts.settings.retention_bytes is not None
+        may_refuse = facts.settings.may_refuse
         count, times = 0, list[int]()
         for batch in batches:
             copied_count = count_copied(batch, facts, self._receipts)
@@ -231,7 +219,7 @@ class CopyPlanner:
                 self.tally.earlier_count += batch.header.records_count
                 continue
             summary = None if copied_count or needs_sizes else summary_of(batch)
-            if summary is None or summary.may_be_refused(facts):
+            if summary is None or may_refuse(summary.largest_bytes, lacks_key=summary.lacks_key):
                 others.append(batch)
             else:
                 count += batch.header.records_count
@@ -283,50 +271,25 @@ class CopyPlanner:
             if topic in self.targets:
                 self.targets[topic].readers.add(group_id)
 
-    async def read_target(self, name: str) -> CopyTarget:
+    async def read_target(self, name: str) -> WriteTarget:
         """Add an existing topic to `targets`. Raises Error."""
-        target = CopyTarget(await read_facts(self.admin, name))
-        target.may_have_records = True
+        target = self.targets[name] = await read_target(self.admin, name)
         if self._receipts is not None:
             with needing_receipts():
                 target.has_earlier_copies = self._receipts.knows(self._id_of(target.facts))
-
-        # A copy needs neither the permission to read the target, nor all of its partitions.
-        with suppress(Error):
-            tails = await self._count_offsets(target)
-            await self._sample(target, tails[:_SAMPLED_PARTITIONS])
-        self.targets[name] = target
         return target
 
-    async def _count_offsets(self, target: CopyTarget) -> list[Unread]:
-        """Return the last offsets of each partition that has records."""
-        facts = target.facts
-        partitions = [TopicPartition(facts.name, n) for n in range(facts.partitions_count)]
-        starts = await offsets_at(self.admin, partitions, OffsetSpec.EARLIEST)
-        ends = await offsets_at(self.admin, partitions, OffsetSpec.LATEST)
-        target.offsets_count = await count_offsets(self.admin, starts, ends)
-        tails = []
-        for tp, end in ends.items():
-            if starts[tp] < end:
-                tails.append(Unread(tp.partition, max(starts[tp], end - _SAMPLED_OFFSETS), end, 0))
-        target.may_have_records = bool(tails)
-        return tails
+    async def follow_keys(self, source_admin: Brokers, target: WriteTarget) -> bool:
+        """Repartition, and return True, if a target of the same size has its keys elsewhere."""
+        if not (target.keys.homes and keeps_partitions(self.source, target.facts, self.options)):
+            return False
+        source = WriteTarget(self.source)
+        await sample_records(source_admin, source)
 
-    async def _sample(self, target: CopyTarget, tails: list[Unread]) -> None:
-        scan = Scan(self.admin, Selection.of_everything(), Query(target.facts.name))
-        has_records = False
-        async for group in scan.everything(tails):
-            for partition in group.table.partitions[:1]:
-                target.placement.add(group.table.keys, partition, target.facts.partitions_count)
-            has_records |= not {"", "committed"}.isdisjoint(group.table.transactions)
-        target.codecs = frozenset(scan.reader.codecs)
-        if not has_records and not await self._has_committed_records(target):
-            target.offsets_count = 0  # it has only what a killed copy has left
-
-    async def _has_committed_records(self, target: CopyTarget) -> bool:
-        facts = target.facts
-        partitions = [TopicPartition(facts.name, n) for n in range(facts.partitions_count)]
-        starts = await offsets_at(self.admin, partitions, OffsetSpec.EARLIEST)
-        found = await next_records(self.admin.cluster, starts.items())
-        is_empty = [each.timestamp_ms is None for each in found.values()]
-        return len(is_empty) < len(partitions) or not all(is_empty)
+        # If no partitioner explains either topic, one is probably the mirror of the other.
+        places = {key: min(homes) for key, homes in source.keys.homes.items() if len(homes) == 1}
+        count = self.source.partitions_count
+        differs = target.keys.count_elsewhere([*places], [*places.values()], count) > 0
+        if differs and (source.keys.partitioners or target.keys.partitioners):
+            self.options = self.options._replace(keeps_partitions=False)
+        return not self.options.keeps_partitions

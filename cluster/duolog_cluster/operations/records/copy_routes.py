@@ -2,29 +2,16 @@
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from duolog.producer.pure.key_hash import partition_for_key
 from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import record_size_bytes
 
 from ..topic_settings import TopicSettings
 from .dead_letters import Header, origin_of, origin_partition, original_headers
-
-
-def _crc32_partition(key: bytes, partitions_count: int) -> int:
-    return zlib.crc32(key) % partitions_count
-
-
-PARTITIONERS: Final[dict[str, Callable[[bytes, int], int]]] = {
-    "murmur2": partition_for_key,
-    "crc32": _crc32_partition,
-}
-"""The default of duolog and of Kafka's Java client, and the default of librdkafka."""
 
 
 class CopyOptions(NamedTuple):
@@ -34,15 +21,16 @@ class CopyOptions(NamedTuple):
     """None returns each dead letter to its origin."""
     keeps_partitions: bool = True
     keeps_timestamps: bool = True
-    partitioner: str = "murmur2"
+    partitioner: str | None = None
+    """None follows the target."""
     codec: str | None = None
     """None lets the plan choose."""
     repeats: bool = False
     """Whether the copy neither reads nor writes receipts."""
     is_continued: bool = False
     """Whether this is a later step of a copy, whose earlier steps have written to the targets."""
-    can_merge: bool = True
-    """Whether the caller can read all partitions in the order of their timestamps."""
+    has_flags: bool = True
+    """Whether a remedy may name the options of `topic copy` and `produce`."""
 
     @property
     def keeps_fields(self) -> bool:
@@ -62,7 +50,8 @@ class TopicFacts:
     partitions_count: int
     settings: TopicSettings
     topic_id: str = ""
-    """Empty until the topic exists."""
+    is_new: bool = False
+    """Whether the topic is still to be created."""
 
 
 class RoutedRecord(NamedTuple):
@@ -107,13 +96,3 @@ def keeps_partitions(source: TopicFacts, target: TopicFacts, options: CopyOption
     """Return whether each record stays in the partition with its number."""
     has_same_count = source.partitions_count == target.partitions_count
     return bool(options.target) and options.keeps_partitions and has_same_count
-
-
-def may_be_refused(routed: RoutedRecord, target: TopicFacts, now_ms: int) -> bool:
-    """Return whether a setting of the target speaks against a copy."""
-    settings = target.settings
-    if settings.is_compacted and routed.record.key is None:
-        return True
-    if routed.timestamp_ms is not None and settings.refuses_timestamp(routed.timestamp_ms, now_ms):
-        return True
-    return routed.size_bytes > settings.max_message_bytes

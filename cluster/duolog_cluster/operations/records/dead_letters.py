@@ -52,6 +52,7 @@ _BY_TOPIC_HEADER: Final = {
         group_prefix="connect-",
     ),
 }
+TOPIC_HEADERS: Final = tuple(_BY_TOPIC_HEADER)
 _PREFIXES: Final = tuple(each.prefix for each in _BY_TOPIC_HEADER.values())
 
 

@@ -123,6 +123,11 @@ class Receipts:
         self._changed_bits.add(block)
         return self._bits[block]
 
+    @property
+    def has_changes(self) -> bool:
+        """Whether `take_changes` would yield anything."""
+        return bool(self._changed_bits or self._changed_letters)
+
     def take_changes(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values that store what `add` has noted since the last call."""
         while self._changed_bits:

@@ -20,9 +20,9 @@ from duolog_registry.schemas import Json
 from duolog_registry.serde import Framed, framed, with_schema_id
 
 from ..phrases import counted
-from .copy_plan import place_of
 from .selection import frames_of
 from .tables import RecordTable
+from .write_check import place_of
 
 if TYPE_CHECKING:
     from duolog_registry.remote import Remote

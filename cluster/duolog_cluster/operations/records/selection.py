@@ -192,6 +192,12 @@ def frames_of(table: RecordTable, part: str) -> list[Framed | None]:
     return frames if any(frames) else []
 
 
+def names_schema(table: RecordTable) -> list[bool]:
+    """Return for each record whether its key or value names a schema; nothing if none does."""
+    parts = [frames for part in ("key", "value") if (frames := frames_of(table, part))]
+    return [any(x and x.schema_id for x in frames) for frames in zip(*parts, strict=True)]
+
+
 class Selection:
     """Applies a view."""
 

@@ -38,7 +38,13 @@ class Clone(NamedTuple):
 
 
 async def plan_clone(
-    source_admin: Admin, source: TopicFacts, admin: Admin, name: str, *, is_elsewhere: bool
+    source_admin: Admin,
+    source: TopicFacts,
+    admin: Admin,
+    name: str,
+    *,
+    is_elsewhere: bool,
+    keeps_timestamps: bool,
 ) -> Clone:
     """Check a topic like `source` with `admin`, for the same cluster or another. Raises Error."""
     (description,) = await source_admin.describe_topics(source.name)
@@ -53,6 +59,8 @@ async def plan_clone(
     topic = NewTopic(name, source.partitions_count, replicas)
 
     settings = dict(wanted)
+    if keeps_timestamps and source.settings.sets_timestamps:
+        settings["message.timestamp.type"] = "CreateTime"
     if is_elsewhere:
         settings.pop(_OF_THE_CLUSTER, None)
         if not await _accepts(admin, topic, settings):
@@ -61,8 +69,8 @@ async def plan_clone(
     await admin.create_topics(topic, validate_only=True)
 
     dropped = [f"{key}={value}" for key, value in wanted.items() if key not in settings]
-    effective = TopicSettings(settings) if is_elsewhere else source.settings
-    return Clone(topic, TopicFacts(name, source.partitions_count, effective), dropped)
+    effective = TopicSettings(settings if is_elsewhere else source.settings.values | settings)
+    return Clone(topic, TopicFacts(name, source.partitions_count, effective, is_new=True), dropped)
 
 
 async def _accepts(admin: Admin, topic: NewTopic, settings: Mapping[str, str]) -> bool:

@@ -25,7 +25,6 @@ from duolog_protocol.batches.record_walk import Walk, renumbered
 from duolog_protocol.batches.records import RECORD_OVERHEAD_BYTES
 from duolog_protocol.batches.varints import VARINT
 
-from .copy_routes import TopicFacts
 from .tables import RecordTable
 from .windows import Batch
 
@@ -46,11 +45,6 @@ class Summary(NamedTuple):
     lacks_key: bool
     largest_bytes: int
     """No record needs more, in an uncompressed batch of its own."""
-
-    def may_be_refused(self, target: TopicFacts) -> bool:
-        """Return whether a key or a size can speak against one of the records."""
-        lacks_key = self.lacks_key and target.settings.is_compacted
-        return lacks_key or self.largest_bytes > target.settings.max_message_bytes
 
 
 class Forwarded(NamedTuple):

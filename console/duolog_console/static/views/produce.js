@@ -30,10 +30,10 @@ const send = (title, { name, record }, seen, list, fields, prepare) => change(ti
   seen,
   fields,
   prepare,
-  then({ partition, offset }, { to }) {
+  then({ partition, offset, note }, { to }) {
     list?.opened?.element.close();
     if (to === name) list?.start();
-    return `Stored in partition ${partition} of ${to} at offset ${offset}`;
+    return `Stored in partition ${partition} of ${to} at offset ${offset}${note ? `. ${note}` : ""}`;
   },
 });
 

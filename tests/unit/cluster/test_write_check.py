@@ -1,15 +1,15 @@
-"""The codec, the order and the warnings of a copy."""
+"""The warnings of a write, the partitions of keys, and the codec and order of a copy."""
 
 import pytest
 
 from duolog_cluster.cli.common.notices import wrapped
-from duolog_cluster.operations.records.copy_plan import CopyTarget, plan_copy
 from duolog_cluster.operations.records.copy_routes import (
-    PARTITIONERS,
     CopyOptions,
     TopicFacts,
     route,
 )
+from duolog_cluster.operations.records.key_placement import PARTITIONERS, KeySample
+from duolog_cluster.operations.records.write_check import WriteTarget, plan_copy
 from duolog_cluster.operations.topic_settings import TopicSettings
 from duolog_protocol.batches.record_decoding import Record
 
@@ -38,13 +38,15 @@ def planned(
     options=TO_U,
     has=(),
     present=(),
+    is_complete=True,
 ):
     source = TopicFacts("t", 3, TopicSettings(USUAL | dict(own)))
-    target = CopyTarget(
+    target = WriteTarget(
         TopicFacts("u", partitions, TopicSettings(USUAL | dict(settings))), **dict(has)
     )
     for each in present:
-        target.placement.add([each.key], each.partition, partitions)
+        target.keys.add([each.key], [each.partition], partitions)
+    target.keys.is_complete = is_complete
     target.copies.add([route(each, source, target.facts, options) for each in records], source)
     counts = {name: len(codecs) - at for at, name in enumerate(codecs)}
     return plan_copy(source, counts, [target], options, NOW)
@@ -63,13 +65,22 @@ CASES = [
     ("", keys(by="crc32"), {"partitions": 6, "options": CRC32}),
     ("partitioner", keys(by="crc32"), {"partitions": 6}),
     ("partitioner", keys(), {"partitions": 6, "options": CRC32}),
-    ("partitioner", keys(), {"options": TO_ORIGIN, "present": keys(by="crc32")}),
+    ("", keys(), {"options": TO_ORIGIN, "present": keys(by="crc32")}),
+    ("", keys(), {"partitions": 6, "present": keys(by="fnv1a", among=6)}),
+    ("partitioner", keys(), {"partitions": 6, "present": keys(among=6), "options": CRC32}),
+    ("", keys(), {"partitions": 6, "present": keys()}),
+    ("unknown-partitioner", keys(), {"partitions": 6, "present": keys(), "is_complete": False}),
+    (
+        "unknown-partitioner",
+        keys(),
+        {"partitions": 6, "present": keys() + keys(among=6), "own": COMPACT, "settings": COMPACT},
+    ),
     ("", keys(by="crc32"), {"options": TO_ORIGIN, "present": keys()}),
     ("key-order", keys(among=2) + keys(), {"partitions": 6}),
     ("key-order", keys(among=2), {"options": TO_U._replace(keeps_partitions=False)}),
     ("retention-time", [record(), record(age=8)], {}),
     ("", [record(age=8)], {"settings": {"retention.ms": "-1"}}),
-    ("", [record(age=8)], {"settings": {"message.timestamp.type": "LogAppendTime"}}),
+    ("append-time", [record(age=8)], {"settings": {"message.timestamp.type": "LogAppendTime"}}),
     ("", [record(age=8)], {"options": TO_U._replace(keeps_timestamps=False)}),
     ("", [record(age=8)], {"own": COMPACT, "settings": COMPACT}),
     ("retention-size", keys(size=100), {"settings": {"retention.bytes": "500"}}),
@@ -138,3 +149,14 @@ def test_a_dead_letter_returns_to_its_partition(topic_header, name, value, parti
 def test_a_long_warning_wraps_but_not_inside_a_command():
     text = "It can expire. Run `duolog topic alter u`, or wait."
     assert wrapped(text, 16) == "It can expire.\n  Run\n  `duolog topic alter u`,\n  or wait."
+
+
+def test_a_few_keys_prove_no_partitioner():
+    sample, keyed = KeySample(), keys(by="crc32")
+    sample.add([keyed[0].key], [keyed[0].partition], 3)
+    elsewhere = (keyed[1].partition + 1) % 3
+    assert sample.partition_of(keyed[0].key, 3, keyed[0].partition + 1) == keyed[0].partition
+    assert sample.partition_of(keyed[1].key, 3, elsewhere) == elsewhere
+
+    sample.add([x.key for x in keyed[2:]], [x.partition for x in keyed[2:]], 3)
+    assert sample.partition_of(keyed[1].key, 3, elsewhere) == keyed[1].partition

@@ -1,50 +1,35 @@
-"""Compares the source of a copy with its targets, before the first write. No I/O.
+"""Says what a topic would do to records, before the first is written. No I/O.
 
-The plan chooses the codec and the order of reading, and describes each harm that remains. The
-command and the console ask for the user's consent to the same warnings.
+Each writer sums up its records in a `Survey`, and gets the same warnings from here: `produce`,
+`topic copy`, `aside restore` and the console. For a copy, this also chooses the codec and the order
+of reading.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import repeat
-from operator import countOf
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import record_size_bytes
-from duolog_protocol.remedies import topic_change
+from duolog_protocol.errors import Error
+from duolog_protocol.remedies import duolog, topic_change
 
+from ..own_state import losses_of_writing
 from ..phrases import counted, period
-from ..plans import listed
-from .copy_routes import PARTITIONERS, CopyOptions, RoutedRecord, TopicFacts
+from ..plans import ChangePlan, Figure, listed
+from ..topic_plans import topic_premise
+from .copy_routes import CopyOptions, RoutedRecord, TopicFacts
 from .dead_letters import Failures
+from .key_placement import PARTITIONER_USERS, KeyPlacement, KeySample
 from .tables import RecordTable
 
 NO_CODEC: Final = "none"
-_PARTITIONER_USERS: Final = {"murmur2": "duolog and Kafka's Java client", "crc32": "librdkafka"}
-
-
-@dataclass(slots=True)
-class KeyPlacement:
-    """Counts the records with a key that are not where each partitioner puts them today."""
-
-    misplaced: Counter[str] = field(default_factory=Counter)
-
-    def add(self, keys: Sequence[bytes | None], partition: int, partitions_count: int) -> None:
-        """Count records of one partition, in a topic with this number of partitions."""
-        present = [key for key in keys if key is not None]
-        for name, partitioner in PARTITIONERS.items():
-            placed_count = countOf(map(partitioner, present, repeat(partitions_count)), partition)
-            self.misplaced[name] += len(present) - placed_count
-
-    @property
-    def partitioners(self) -> list[str]:
-        """Those that explain all records. Without one, a key can be in several partitions."""
-        return [name for name in PARTITIONERS if not self.misplaced[name]]
+_OLD_PLACES: Final = 24
+_BY_KEY: Final = "To place them by key, produce them with `--json-lines --ignore partition`."
 
 
 @dataclass(slots=True)
@@ -53,6 +38,7 @@ class Survey:
 
     count: int = 0
     keyless_count: int = 0
+    keyless_place: str = ""
     untimed_count: int = 0
     """Number of copies that get the current time."""
     size_bytes: int = 0
@@ -63,7 +49,15 @@ class Survey:
     newest_ms: int | None = None
     moved_count: int = 0
     """Number of copies whose key chooses their partition."""
+    split_count: int = 0
+    """Number of copies that are tied to another partition than the target has for their key."""
     placement: KeyPlacement = field(default_factory=KeyPlacement)
+    """That of the records where they come from."""
+    old_places: dict[bytes, int] = field(default_factory=dict)
+    """The first keys that keep a partition from a topic of unknown size."""
+    last_partition: int = -1
+    is_whole: bool = True
+    """False for a pipe, whose later records are unknown."""
 
     def add(
         self, copies: Sequence[RoutedRecord], source: TopicFacts, *, needs_placement: bool = True
@@ -76,9 +70,8 @@ class Survey:
         self.count_records(sizes, keys, timestamps, lambda at: place_of(records[at]))
 
         if needs_placement or None in partitions:
-            for record, partition in zip(records, partitions, strict=True):
-                self.moved_count += partition is None and record.key is not None
-                self.placement.add([record.key], record.partition, source.partitions_count)
+            self.count_moved(keys, partitions)
+            self.placement.add(keys, [x.partition for x in records], source.partitions_count)
 
     def add_table(
         self, table: RecordTable, source: TopicFacts, *, moves_keys: bool, needs_placement: bool
@@ -92,7 +85,7 @@ class Survey:
         if moves_keys:
             self.moved_count += table.size - table.keys.count(None)
         if moves_keys or needs_placement:
-            self.placement.add(table.keys, table.partitions[0], source.partitions_count)
+            self.placement.add(table.keys, table.partitions, source.partitions_count)
 
     def count_records(
         self,
@@ -101,9 +94,11 @@ class Survey:
         timestamps: Sequence[int | None],
         place_at: Callable[[int], str],
     ) -> None:
-        """Count what `storage_warnings` needs, for at least one record."""
+        """Count what a topic's settings can concern, for at least one record."""
         self.count += len(sizes)
         self.keyless_count += keys.count(None)
+        if self.keyless_count and not self.keyless_place:
+            self.keyless_place = place_at(keys.index(None))
         self.untimed_count += timestamps.count(None)
         self.size_bytes += sum(sizes)
         if (largest_bytes := max(sizes)) > self.largest_bytes:
@@ -112,18 +107,25 @@ class Survey:
 
         self._add_times(timestamps)
 
+    def count_moved(self, keys: Sequence[bytes | None], partitions: Sequence[int | None]) -> None:
+        """Count the records that have a key, but no partition."""
+        if (unplaced_count := partitions.count(None)) == len(keys):
+            self.moved_count += len(keys) - keys.count(None)
+        elif unplaced_count:
+            pairs = zip(keys, partitions, strict=True)
+            self.moved_count += sum(key is not None and number is None for key, number in pairs)
+
+    def note_places(self, keys: Sequence[bytes | None], partitions: Sequence[int | None]) -> None:
+        """Note records for `old_places`."""
+        if len(self.old_places) < _OLD_PLACES:
+            for key, partition in zip(keys[:_OLD_PLACES], partitions, strict=False):
+                if key and partition is not None:
+                    self.old_places[key] = partition
+
     def count_plain(self, count: int, timestamps: Iterable[int]) -> None:
         """Count copies whose keys and sizes can cause no warning."""
         self.count += count
         self._add_times(timestamps)
-
-    def may_have_refusals(self, target: TopicFacts, now_ms: int) -> bool:
-        """Return whether `may_be_refused` holds for any of the copies."""
-        times = [ms for ms in (self.oldest_ms, self.newest_ms) if ms is not None]
-        if any(target.settings.refuses_timestamp(ms, now_ms) for ms in times):
-            return True
-        lacks_keys = target.settings.is_compacted and self.keyless_count > 0
-        return lacks_keys or self.largest_bytes > target.settings.max_message_bytes
 
     def _add_times(self, timestamps: Iterable[int | None]) -> None:
         known = [ms for ms in {self.oldest_ms, self.newest_ms, *timestamps} if ms is not None]
@@ -132,7 +134,7 @@ class Survey:
 
 
 @dataclass(slots=True)
-class CopyTarget:
+class WriteTarget:
     """A topic that gets copies, and the records that it has already."""
 
     facts: TopicFacts
@@ -141,8 +143,7 @@ class CopyTarget:
     """Maximum number of its records; 0 if that is unknown."""
     codecs: frozenset[str] = frozenset()
     """The codecs of its last batches."""
-    placement: KeyPlacement = field(default_factory=KeyPlacement)
-    """The placement of its last keys."""
+    keys: KeySample = field(default_factory=KeySample)
     has_earlier_copies: bool = False
     """Whether it has receipts for the source."""
     copies: Survey = field(default_factory=Survey)
@@ -150,8 +151,21 @@ class CopyTarget:
     """Its groups, if dead letters return to it."""
     failures: Failures = field(default_factory=Failures)
 
+    @property
+    def may_refuse_copies(self) -> bool:
+        """Whether a setting speaks against any of the copies."""
+        copies = self.copies
+        times, lacks_key = (copies.oldest_ms, copies.newest_ms), copies.keyless_count > 0
+        return self.facts.settings.may_refuse(copies.largest_bytes, times, lacks_key=lacks_key)
 
-class CopyWarning(NamedTuple):
+    def count_split(self, keys: Sequence[bytes | None], partitions: Sequence[int | None]) -> None:
+        """Count records that must keep their partitions, if the topic keeps its keys together."""
+        if self.keys.is_proven or self.facts.settings.is_compacted:
+            count = self.facts.partitions_count
+            self.copies.split_count += self.keys.count_elsewhere(keys, partitions, count)
+
+
+class WriteWarning(NamedTuple):
     """A harm that a copy can do, and how to avoid it."""
 
     kind: str
@@ -171,7 +185,7 @@ class CopyPlan(NamedTuple):
     codec: str
     is_merged: bool
     """Whether all partitions must be read together, in the order of their timestamps."""
-    warnings: Sequence[CopyWarning]
+    warnings: Sequence[WriteWarning]
 
 
 class _Case(NamedTuple):
@@ -179,9 +193,13 @@ class _Case(NamedTuple):
 
     source: TopicFacts
     source_codecs: Mapping[str, int]
-    target: CopyTarget
+    target: WriteTarget
     options: CopyOptions
     now_ms: int
+
+    @property
+    def partitioner(self) -> str:
+        return self.options.partitioner or self.target.keys.partitioner
 
 
 _Texts = tuple[str, str] | None
@@ -196,7 +214,7 @@ def place_of(record: Record) -> str:
 def plan_copy(
     source: TopicFacts,
     source_codecs: Mapping[str, int],
-    targets: Sequence[CopyTarget],
+    targets: Sequence[WriteTarget],
     options: CopyOptions,
     now_ms: int,
 ) -> CopyPlan:
@@ -230,16 +248,48 @@ def _needs_merge(case: _Case) -> bool:
     return joins_partitions and not copies.placement.partitioners
 
 
-def storage_warnings(topic: TopicFacts, records: Survey, now_ms: int) -> list[CopyWarning]:
-    """Return how a topic would refuse or delete records that come from a file."""
-    case = _Case(topic, {}, CopyTarget(topic, copies=records), CopyOptions(topic.name), now_ms)
-    return list(_warnings(case, _OF_STORAGE)) if topic.settings.is_known else []
+def check_write(target: WriteTarget, options: CopyOptions) -> list[WriteWarning]:
+    """Return the harms to records that come from no topic. Raises Error if one needs a key."""
+    case = _Case(target.facts, {}, target, options, int(time.time() * 1000))
+    if texts := _missing_keys(case):
+        raise Error(" ".join(texts))
+
+    # A user who may only write can't know the topic's limit, and leaves it to the brokers.
+    is_known = target.facts.settings.is_known
+    return [x for x in _warnings(case, _OF_ALL_WRITERS) if is_known or x.kind != "record-size"]
 
 
-def _warnings(case: _Case, kinds: Iterable[str]) -> Iterator[CopyWarning]:
+def plan_write(
+    targets: Iterable[WriteTarget],
+    warnings: Iterable[WriteWarning],
+    render: Callable[[str], str] = str,
+) -> ChangePlan:
+    """Return a plan that lacks only its step. It holds while the targets stay the same topics."""
+    plan = ChangePlan(losses=[Figure(render(x.text), key=(x.kind, x.topic)) for x in warnings])
+    for target in targets:
+        facts = target.facts
+        plan.losses += losses_of_writing(facts.name)
+        plan.premises |= topic_premise(facts.name, facts.topic_id)
+    return plan
+
+
+def change_of(topic: TopicFacts, *options: object, risk: str = "") -> str:
+    """Return the command that gives a topic a setting or partitions, even if it is missing."""
+    if not topic.is_new:
+        return str(topic_change(topic.name, *options, risk=risk))
+    size = () if "-p" in options else ("-p", topic.partitions_count)
+    dashes = ("--",) if topic.name.startswith("-") else ()
+    return str(duolog("topic create", *size, *options, *dashes, topic.name))
+
+
+def _or_flag(case: _Case, flag: str) -> str:
+    return f", or add `{flag}`." if case.options.has_flags else "."
+
+
+def _warnings(case: _Case, kinds: Iterable[str]) -> Iterator[WriteWarning]:
     for kind in kinds:
         if texts := _CHECKS[kind](case):
-            yield CopyWarning(kind, case.target.facts.name, *texts)
+            yield WriteWarning(kind, case.target.facts.name, *texts)
 
 
 def _unknown_settings(case: _Case) -> _Texts:
@@ -268,9 +318,9 @@ def _key_order(case: _Case) -> _Texts:
         return None
     evidence = (
         f"A key can be in several partitions of {case.source.name}: the topic has gained "
-        "partitions, or its producers have used neither murmur2 nor crc32 for all keys."
+        "partitions, or its producers have not used one known partitioner for all keys."
     )
-    if not case.options.can_merge:
+    if not case.options.has_flags:
         return (
             f"{evidence} The order of a key's records can change, and deleted keys can return.",
             "Use the command duolog topic copy, which keeps the partitions or sorts by time.",
@@ -278,7 +328,7 @@ def _key_order(case: _Case) -> _Texts:
     return (
         (
             f"{evidence} A key's records from different partitions are ordered by timestamp alone, "
-            f"and {case.options.partitioner} chooses their new partition."
+            f"and {case.partitioner} chooses their new partition."
         ),
         (
             "To keep the partitions, copy to a topic with the same partition count. If the "
@@ -288,24 +338,80 @@ def _key_order(case: _Case) -> _Texts:
 
 
 def _other_partitioner(case: _Case) -> _Texts:
-    target, chosen = case.target, case.options.partitioner
-    if not target.copies.moved_count:
+    target, used = case.target, case.partitioner
+    topic, placement = target.facts.name, target.keys.partitioners
+
+    # An empty target tells nothing, but a topic of dead letters has other producers than it.
+    if not target.keys.homes and case.options.target and target.facts.partitions_count > 1:
+        topic, placement = case.source.name, target.copies.placement.partitioners
+    if not target.copies.moved_count or not placement or used in placement:
         return None
-    placements = {target.facts.name: target.placement}
-    if case.options.target:  # a topic of dead letters has other producers than their origin
-        placements[case.source.name] = target.copies.placement
-    for topic, placement in placements.items():
-        if placement.partitioners and chosen not in placement.partitioners:
-            used = placement.partitioners[0]
-            return (
-                (
-                    f"The keys of {topic} were placed by {used}, the partitioner of "
-                    f"{_PARTITIONER_USERS[used]}, but this copy uses {chosen}. New records may "
-                    "therefore go to a different partition than copied records with the same key."
-                ),
-                (f"Copy with the command's option `--partitioner {used}`."),
-            )
-    return None
+    return (
+        f"The keys of {topic} were placed by {placement[0]}, the partitioner of "
+        f"{PARTITIONER_USERS[placement[0]]}, but these records would be placed by {used}. Records "
+        "with the same key may therefore go to different partitions.",
+        f"Use the command's option `--partitioner {placement[0]}`.",
+    )
+
+
+def _unknown_partitioner(case: _Case) -> _Texts:
+    target, keys = case.target, case.target.keys
+    if keys.partitioners or case.options.partitioner or not target.copies.moved_count:
+        return None
+    is_ambiguous = target.facts.settings.is_compacted and max(map(len, keys.homes.values())) > 1
+    if keys.is_complete and not is_ambiguous:
+        return None
+    return (
+        f"No known partitioner explains where {target.facts.name} has its keys: it has gained "
+        "partitions, or its producers choose them in another way. These records can therefore go "
+        "to another partition than older ones with their key, which they then neither follow nor "
+        "replace.",
+        "Name their partition, or a hash with the command's option `--partitioner`.",
+    )
+
+
+def _split_keys(case: _Case) -> _Texts:
+    target = case.target
+    if not target.copies.split_count:
+        return None
+    return (
+        f"{counted(target.copies.split_count, 'record')} would go to another partition than "
+        f"{target.facts.name} has for the same key, and neither follow nor replace its records.",
+        _BY_KEY,
+    )
+
+
+def _other_size(case: _Case) -> _Texts:
+    target, copies = case.target.facts, case.target.copies
+    if case.target.keys.is_proven or not case.target.keys.partitioners:
+        return None
+
+    def suits(count: int, *, needs_proof: bool = False) -> bool:
+        sample = KeySample()
+        sample.add([*copies.old_places], [*copies.old_places.values()], count)
+        return sample.is_proven if needs_proof else bool(sample.partitioners)
+
+    smaller = range(copies.last_partition + 1, target.partitions_count)
+    if suits(target.partitions_count):
+        return None
+    if not any(suits(count, needs_proof=not copies.is_whole) for count in smaller):
+        return None
+    return (
+        f"The records' partitions suit a topic with fewer than the {target.partitions_count} of "
+        f"{target.name}, whose producers will send the same keys to other partitions.",
+        _BY_KEY,
+    )
+
+
+def _replaced_timestamps(case: _Case) -> _Texts:
+    target = case.target.facts
+    if not target.settings.sets_timestamps or case.target.copies.oldest_ms is None:
+        return None
+    change = change_of(target, "-c", "message.timestamp.type=CreateTime")
+    return (
+        f"{target.name} replaces each record's timestamp by the current time (LogAppendTime).",
+        f"Run {change}{_or_flag(case, '--ignore timestamp')}",
+    )
 
 
 def _lost_history(case: _Case) -> _Texts:
@@ -330,7 +436,7 @@ def _missing_keys(case: _Case) -> _Texts:
     return (
         (
             f"{target.name} is compacted, and will reject {counted(keyless_count, 'record')} "
-            "without a key."
+            f"without a key, the first at {copies.keyless_place}."
         ),
         f"Give them keys, or leave them out{how}.",
     )
@@ -345,7 +451,7 @@ def _expiring_keys(case: _Case) -> _Texts:
     return (
         f"{source.name} keeps the last value of each key, but the retention of {target.name} "
         f"deletes it after {period(retention_ms)}.",
-        f"Run {topic_change(target.name, '-c', 'cleanup.policy=compact', risk=risk)}.",
+        f"Run {change_of(target, '-c', 'cleanup.policy=compact', risk=risk)}.",
     )
 
 
@@ -362,7 +468,7 @@ def _expired(case: _Case) -> _Texts:
             f"The oldest record is {period(age_ms)} old, and the retention of {target.name} is "
             f"{period(retention_ms)}, so records may expire immediately."
         ),
-        f"Run {topic_change(target.name, '-c', 'retention.ms=-1')}, or add `--ignore timestamp`.",
+        f"Run {change_of(target, '-c', 'retention.ms=-1')}{_or_flag(case, '--ignore timestamp')}",
     )
 
 
@@ -377,7 +483,7 @@ def _over_retention_bytes(case: _Case) -> _Texts:
     return (
         f"The records have up to {size_bytes:,} bytes before compression, and the retention of "
         f"{target.name} keeps {capacity_bytes:,}.",
-        f"Run {topic_change(target.name, '-c', 'retention.bytes=-1')}.",
+        f"Run {change_of(target, '-c', 'retention.bytes=-1')}.",
     )
 
 
@@ -392,7 +498,7 @@ def _refused_timestamps(case: _Case) -> _Texts:
                 f"{target.name} will reject a timestamp {period(abs(case.now_ms - timestamp_ms))} "
                 f"{side} the current time."
             ),
-            f"Raise its message.timestamp.{side}.max.ms, or add `--ignore timestamp`.",
+            f"Raise its message.timestamp.{side}.max.ms{_or_flag(case, '--ignore timestamp')}",
         )
     return None
 
@@ -405,7 +511,7 @@ def _too_large(case: _Case) -> _Texts:
         f"The record at {copies.largest_place} needs up to {copies.largest_bytes:,} bytes, which "
         f"exceeds max.message.bytes of {target.name} ({target.settings.max_message_bytes:,}) "
         "unless it compresses well.",
-        f"Run {topic_change(target.name, '-c', f'max.message.bytes={copies.largest_bytes}')}.",
+        f"Run {change_of(target, '-c', f'max.message.bytes={copies.largest_bytes}')}.",
     )
 
 
@@ -441,27 +547,26 @@ def _other_readers(case: _Case) -> _Texts:
     )
 
 
-_CHECKS: Final[dict[str, Callable[[_Case], _Texts]]] = {
-    "unknown-settings": _unknown_settings,
-    "codec": _forced_codec,
-    "key-order": _key_order,
+_OF_ALL_WRITERS: Final[dict[str, Callable[[_Case], _Texts]]] = {
     "partitioner": _other_partitioner,
-    "compaction": _lost_history,
+    "unknown-partitioner": _unknown_partitioner,
+    "split-keys": _split_keys,
+    "other-size": _other_size,
     "missing-keys": _missing_keys,
-    "expiring-keys": _expiring_keys,
     "retention-time": _expired,
     "retention-size": _over_retention_bytes,
     "timestamps": _refused_timestamps,
+    "append-time": _replaced_timestamps,
     "record-size": _too_large,
+}
+"""By the kind of its warning, each check that needs no source topic."""
+_CHECKS: Final = {
+    "unknown-settings": _unknown_settings,
+    "codec": _forced_codec,
+    "key-order": _key_order,
+    "compaction": _lost_history,
+    "expiring-keys": _expiring_keys,
+    **_OF_ALL_WRITERS,
     "existing-records": _existing_records,
     "other-readers": _other_readers,
 }
-"""By the kind of its warning, each check of a target."""
-_OF_STORAGE: Final = (
-    "missing-keys",
-    "retention-time",
-    "retention-size",
-    "timestamps",
-    "record-size",
-)
-"""The checks that need no source topic."""

@@ -1,0 +1,122 @@
+"""Infers from a topic's records in which partition it keeps each key. No I/O.
+
+Client libraries hash keys differently. A record in another partition than its key's earlier ones
+loses its order, and in a compacted topic it neither replaces nor deletes them.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Sequence
+from itertools import compress, repeat
+from operator import eq
+from typing import Final
+
+from duolog.producer.pure.key_hash import partition_for_key
+
+DEFAULT_PARTITIONER: Final = "murmur2"
+_MIN_ODDS: Final = 4096
+"""A partitioner counts as proven if chance would explain the sampled keys less than once in this
+many times. That takes 12 keys in two partitions, and 5 in six."""
+
+
+def _crc32_partition(key: bytes, partitions_count: int) -> int:
+    return zlib.crc32(key) % partitions_count
+
+
+def _fnv1a_partition(key: bytes, partitions_count: int) -> int:
+    value = 0x811C9DC5
+    for byte in key:
+        value = (value ^ byte) * 0x01000193 & 0xFFFFFFFF
+    return min(value, (1 << 32) - value) % partitions_count  # Sarama takes it as a signed number
+
+
+PARTITIONERS: Final[dict[str, Callable[[bytes, int], int]]] = {
+    DEFAULT_PARTITIONER: partition_for_key,
+    "crc32": _crc32_partition,
+    "fnv1a": _fnv1a_partition,
+}
+PARTITIONER_USERS: Final = {"murmur2": "Java and duolog", "crc32": "librdkafka", "fnv1a": "Sarama"}
+
+
+class KeyPlacement:
+    """Knows which partitioners would put all added records where they are."""
+
+    def __init__(self) -> None:
+        self.partitioners = list(PARTITIONERS)
+        """Without one, a key can be in several partitions."""
+
+    def add(self, keys: Sequence[bytes | None], partitions: Sequence[int], count: int) -> None:
+        """Note records of a topic with `count` partitions. librdkafka spreads empty keys."""
+
+        def explains(name: str) -> bool:
+            hashed = map(PARTITIONERS[name], filter(None, keys), repeat(count))
+            return all(map(eq, hashed, compress(partitions, keys), strict=True))
+
+        if count > 1:
+            self.partitioners = list(filter(explains, self.partitioners))
+
+
+class KeySample(KeyPlacement):
+    """Some keys of a topic. They decide the partition of each further key."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.homes: dict[bytes, set[int]] = {}
+        """The partitions of each key."""
+        self.is_complete = True
+        """Whether the topic has no other records."""
+        self.is_proven = False
+
+    def add(self, keys: Sequence[bytes | None], partitions: Sequence[int], count: int) -> None:
+        """Note records of the topic."""
+        super().add(keys, partitions, count)
+        for key, partition in zip(keys, partitions, strict=True):
+            if key and count > 1:
+                self.homes.setdefault(key, set()).add(partition)
+        has_enough_keys = count ** min(len(self.homes), _MIN_ODDS.bit_length()) >= _MIN_ODDS
+        self.is_proven = bool(self.partitioners) and has_enough_keys
+
+    @property
+    def partitioner(self) -> str:
+        """The hash for keys that the sample lacks."""
+        return next(iter(self.partitioners), DEFAULT_PARTITIONER)
+
+    def partition_of(
+        self, key: bytes | None, count: int, given: int | None = None, chosen: str | None = None
+    ) -> int | None:
+        """Return where the topic keeps a key. `given` counts only if the sample doesn't tell.
+
+        `chosen` is a partitioner that the user has named for records without a partition.
+        """
+        if key is None:
+            return given
+        if chosen and given is None:
+            return PARTITIONERS[chosen](key, count)
+        if not self.is_proven:
+            if len(homes := self.homes.get(key, ())) == 1:
+                return next(iter(homes))
+            if given is not None:
+                return given
+        return PARTITIONERS[self.partitioner](key, count)
+
+    def partitions_of(
+        self,
+        keys: Sequence[bytes | None],
+        count: int,
+        given: list[int | None],
+        chosen: str | None = None,
+    ) -> list[int | None]:
+        """Return `partition_of` for many records, or None where a producer would do the same."""
+        unplaced_count = given.count(None)
+        is_default = DEFAULT_PARTITIONER in ([chosen] if chosen else self.partitioners)
+        if (is_default and unplaced_count == len(given)) or not (unplaced_count or self.homes):
+            return given
+        return list(map(self.partition_of, keys, repeat(count), given, repeat(chosen)))
+
+    def count_elsewhere(
+        self, keys: Sequence[bytes | None], partitions: Sequence[int | None], count: int
+    ) -> int:
+        """Return how many records have another partition than the topic has for their key."""
+        pairs = zip(keys, partitions, strict=True) if self.homes else ()
+        return sum(x is not None and self.partition_of(key, count, x) != x for key, x in pairs)
