@@ -11,7 +11,6 @@ Source: Kafka `CoordinatorRuntime`.
 from __future__ import annotations
 
 import asyncio
-import gc
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
@@ -21,6 +20,7 @@ from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import Error
 from duolog_runtime.clocks import Clock
+from duolog_runtime.daemon.heap import collect_recent
 from duolog_runtime.logs import Logger
 
 from ..metadata.metadata_image import MetadataImage
@@ -339,7 +339,7 @@ class CoordinatorHost[C: Coordinator](ABC):
             if replay.apply_some(APPLIED_AT_ONCE):
                 break
             # Otherwise Python visits the objects of thousands of groups in one long collection.
-            gc.collect(1)
+            collect_recent()
             await self._next_turn()
         if replay.unreadable_count:
             self._log.error(
