@@ -11,7 +11,8 @@
 # make release-check run each check and benchmark in its smallest form
 # make nightly       run the simulations with fresh seeds (ARGS=FIRST_SEED), and the sweeps in full
 
-# A newer Python works too, but lz4 has no wheels for it yet. A shim of pyenv can exist and fail.
+# A newer Python works too, but the tests need lz4, which has no wheels for it yet.
+# A shim of pyenv can exist and fail.
 PINNED := python$(shell cat .python-version)
 ifndef PYTHON
 PYTHON := $(shell $(PINNED) -c '' 2>/dev/null && echo $(PINNED) || echo python3)
@@ -51,14 +52,8 @@ $(VENV)/ready: pyproject.toml requirements.lock
 compile: $(VENV)/ready
 	@$(PY) protocol/hatch_build.py
 
-# An environment of its own, because many systems do not let pip change the one of the system.
 install:
-	@echo "installing duolog; with a C compiler, this takes a minute or more ..."
-	$(PYTHON) -m venv --clear $(PREFIX)/share/duolog
-	$(PREFIX)/share/duolog/bin/python -m pip install --quiet --disable-pip-version-check '.[console,native]'
-	@mkdir -p $(PREFIX)/bin
-	@for name in zkserver kbroker duolog; do ln -sf $(PREFIX)/share/duolog/bin/$$name $(PREFIX)/bin/$$name; done
-	@echo "installed zkserver, kbroker and duolog in $(PREFIX)/bin"
+	@$(PYTHON) -B -m tools.install "$(PREFIX)"
 
 # The other checks have their commands in tools/checks.py.
 # Each word is NAME:TARGET+TARGET, with the targets that prepare the check.
