@@ -62,6 +62,15 @@ VERBS: Final = {
     "profile": ("cli.admin.profile", "save cluster addresses and credentials as named profiles"),
     "completion": ("cli.completion", "print a script for tab completion in bash or zsh"),
 }
+_GROUPS: Final = {
+    "Run servers": "up down status logs server registry",
+    "Test programs": "run fault",
+    "Work with data": "topic produce consume group schema zk",
+    "Operate a cluster": "cluster top console reassign transaction aside",
+    "Control access": "secure user acl quota",
+    "Set up this command": "profile completion",
+}
+"""The headings of the help text, with their commands."""
 _GUESSES: Final = {
     "start": "up",
     "stop": "down",
@@ -194,11 +203,14 @@ def _hint(word: str) -> str:
 
 
 def usage() -> str:
-    """Return the help text: one line for each subcommand, and an example."""
+    """Return the help text: the subcommands by purpose, and an example."""
     width = max(map(len, VERBS))
-    lines = [f"  {verb:<{width}}  {text}" for verb, (_, text) in VERBS.items()]
-    head = ["usage: duolog COMMAND ...", "", _PURPOSE, "", "Commands:", *lines, ""]
-    return "\n".join([*head, _EXAMPLE, "Run `duolog help COMMAND` for details."])
+    lines = ["usage: duolog COMMAND ...", "", _PURPOSE, ""]
+    for heading, verbs in _GROUPS.items():
+        lines.append(f"{heading}:")
+        lines += [f"  {verb:<{width}}  {VERBS[verb][1]}" for verb in verbs.split()]
+        lines.append("")
+    return "\n".join([*lines, _EXAMPLE, "Run `duolog help COMMAND` for details."])
 
 
 def _run(module: str, words: list[str]) -> int:
