@@ -62,7 +62,6 @@ x-kbroker: &kbroker
     KBROKER_LISTENERS: INTERNAL://0.0.0.0:19092,HOST://0.0.0.0:9092
     KBROKER_INTER_BROKER_LISTENER_NAME: INTERNAL
     KBROKER_DEFAULT_REPLICATION_FACTOR: "3"  # even for a client that comes before the last broker
-    KBROKER_MIN_INSYNC_REPLICAS: "2"
   # A broker waits for the quorum itself. This line makes the zkservers stop last.
   depends_on: [zkserver-1, zkserver-2, zkserver-3]
   healthcheck:

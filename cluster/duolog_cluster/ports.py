@@ -51,3 +51,12 @@ def claim(port: int) -> bool:
         except OSError:
             return False
     return True
+
+
+def is_free(port: int) -> bool:
+    """Return whether a server could listen on a loopback port."""
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True

@@ -251,6 +251,8 @@ class Kind(Enum):
     """Expired tombstones [wait for a replica](rare-failures.md#replicas-of-compacted-topics)."""
     FORGOTTEN_THROTTLE = _warning()
     """Replication is throttled although no partitions are moving."""
+    IGNORED_REQUEST = _warning()
+    """A tool has asked for a reassignment or an election through a znode under `/admin`."""
     CERTIFICATE_EXPIRES = _warning()
     """Its own certificate is in the last quarter of its lifetime, and expires within 14 days."""
     CERTIFICATE_REFUSED = _warning()

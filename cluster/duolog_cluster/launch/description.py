@@ -58,6 +58,8 @@ class ClusterDescription:
     broker_settings: Mapping[str, Any] = field(default_factory=dict)
     """Fields of `BrokerConfig`."""
     is_secure: bool = False
+    broker_ports: Sequence[int] = ()
+    """The port of each broker, if it replaces the free ones of `port=0`."""
 
     def __post_init__(self) -> None:
         for name, count in (("port", self.brokers), ("zk_port", self.zk)):
@@ -139,9 +141,6 @@ class ClusterDescription:
                     raise ConfigError("data", self.data, rule)
 
 
-def replicated_settings(brokers: int, *, needs_two_copies: bool) -> dict[str, Any]:
+def replicated_settings(brokers: int) -> dict[str, Any]:
     """Return the defaults with which topics get up to three replicas."""
-    if brokers == 1:
-        return {}
-    in_sync = {"min_insync_replicas": min(brokers - 1, 2)} if needs_two_copies else {}
-    return {"default_replication_factor": min(brokers, 3), **in_sync}
+    return {} if brokers == 1 else {"default_replication_factor": min(brokers, 3)}

@@ -42,6 +42,7 @@ from duolog_protocol.broker.cluster_messages import (
     DescribeProblemsRequest,
     DescribeProblemsResponse,
 )
+from duolog_protocol.broker.min_isr import AUTOMATIC_MIN_ISR, MIN_ISR_SETTING
 from duolog_protocol.broker.offset_gaps import NO_GAPS, Gaps, count_between
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RequestTimeoutError
@@ -328,9 +329,14 @@ async def read_settings(
     """Read some settings of each topic. Raises Error."""
     resources = await read_resources(calls, am.ResourceType.TOPIC, topics, names)
     return {
-        name: {
-            c.name: ConfigValue(c.value or "", c.source != am.ConfigSource.TOPIC_CONFIG, "")
-            for c in topic.configs
-        }
+        name: {config.name: _setting_value(config) for config in topic.configs}
         for name, topic in resources.items()
     }
+
+
+def _setting_value(config: am.DescribedConfig) -> ConfigValue:
+    # kbroker's built-in 2 holds only for the partitions with three replicas. Kafka's is 1.
+    is_built_in = config.source == am.ConfigSource.DEFAULT_CONFIG
+    if is_built_in and (config.name, config.value) == (MIN_ISR_SETTING, "2"):
+        return ConfigValue(str(AUTOMATIC_MIN_ISR), True, "")
+    return ConfigValue(config.value or "", config.source != am.ConfigSource.TOPIC_CONFIG, "")

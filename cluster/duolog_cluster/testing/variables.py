@@ -1,9 +1,14 @@
-"""The environment variables with which a child process finds a cluster."""
+"""The environment variables with which a program finds a cluster.
+
+A cluster for tests must hide the one that the user's shell names. So each launcher replaces or
+removes all of `CLUSTER_VARIABLES`, through `changes_for`.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from typing import Final
 
 _OF_BROKERS: Final = (
@@ -13,6 +18,19 @@ _OF_BROKERS: Final = (
     "DUOLOG_BOOTSTRAP_SERVERS",
 )
 _OF_ZKSERVERS: Final = ("ZOOKEEPER_CONNECT", "DUOLOG_ZOOKEEPER")
+CLUSTER_VARIABLES: Final = (
+    *_OF_BROKERS,
+    *_OF_ZKSERVERS,
+    "KBROKER_ZOOKEEPER",
+    "SCHEMA_REGISTRY_URL",
+    "DUOLOG_COMMAND_CONFIG",
+    "DUOLOG_PASSWORD",
+    "DUOLOG_PROFILE",
+    "DUOLOG_CONSOLE_URL",
+    "DUOLOG_FAULTS",
+    "DUOLOG_FAULTS_URL",
+)
+"""The variables that name a cluster's servers, or a login for them."""
 OTHER_AWS_LOGINS: Final = (
     "AWS_PROFILE",
     "AWS_DEFAULT_PROFILE",
@@ -22,16 +40,60 @@ OTHER_AWS_LOGINS: Final = (
 )
 """AWS's libraries would prefer these to a cluster's keys, or combine both."""
 
-
-def environment_with(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment of this process with the variables of a cluster."""
-    dropped = ["DUOLOG_PROFILE"]  # it names another cluster
-    if "AWS_ACCESS_KEY_ID" in variables:
-        dropped += OTHER_AWS_LOGINS
-    kept = {name: value for name, value in os.environ.items() if name not in dropped}
-    return {**kept, **variables}
+Changes = Mapping[str, str | None]
+"""New values of variables; None removes one."""
 
 
 def address_variables(bootstrap_servers: str, zookeeper: str) -> dict[str, str]:
     """Return the variables with the addresses."""
     return dict.fromkeys(_OF_BROKERS, bootstrap_servers) | dict.fromkeys(_OF_ZKSERVERS, zookeeper)
+
+
+def changes_for(variables: Mapping[str, str]) -> Changes:
+    """Return the changes that set the variables of a cluster, and hide any other cluster."""
+    has_aws_keys = "AWS_ACCESS_KEY_ID" in variables
+    hidden = (*CLUSTER_VARIABLES, *OTHER_AWS_LOGINS) if has_aws_keys else CLUSTER_VARIABLES
+    return {**dict.fromkeys(hidden), **variables}
+
+
+def environment_with(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment of this process with the variables of a cluster."""
+    changed = {**os.environ, **changes_for(variables)}
+    return {name: value for name, value in changed.items() if value is not None}
+
+
+class Exports:
+    """Gives this process the variables of the newest running cluster. They stop in any order."""
+
+    def __init__(self) -> None:
+        self._running: dict[object, Changes] = {}
+        self._undo = ExitStack()
+
+    @contextmanager
+    def exported(self, changes: Changes) -> Iterator[None]:
+        """Apply the changes of a cluster during a block."""
+        key = object()
+        self._running[key] = changes
+        try:
+            self._export_newest()
+            yield
+        finally:
+            del self._running[key]
+            self._export_newest()
+
+    def _export_newest(self) -> None:
+        self._undo.close()
+        if self._running:
+            self._apply(next(reversed(self._running.values())), self._undo)
+
+    def _apply(self, changes: Changes, undo: ExitStack) -> None:
+        for name, value in changes.items():
+            undo.callback(_set, name, os.environ.get(name))
+            _set(name, value)
+
+
+def _set(name: str, value: str | None) -> None:
+    if value is None:
+        os.environ.pop(name, None)
+    else:
+        os.environ[name] = value

@@ -76,7 +76,7 @@ readinessProbe:
 {{- range $id := untilStep 1 (add1 $root.Values.zkserver.replicas | int) 1 }}
 {{- $zookeeper = append $zookeeper (printf "%s-%d.%s:2181" (include "duolog.name" $zkserver) $id (include "duolog.domain" $zkserver)) }}
 {{- end }}
-{{- $settings := dict "default.replication.factor" (min 3 $own.replicas) "min.insync.replicas" (ternary 2 1 (ge (int $own.replicas) 3)) }}
+{{- $settings := dict "default.replication.factor" (min 3 $own.replicas) }}
 {{- $_ := set $settings "zookeeper.connection.timeout.ms" 600000 }}
 {{- $protocol := ternary "SASL_SSL" "PLAINTEXT" $root.Values.secure -}}
 command:

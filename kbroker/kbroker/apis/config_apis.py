@@ -194,18 +194,21 @@ class ConfigApis:
             for name, text in topic.configs.items()
             if name in RULES
         }
-        return self._describe_settings_of(overrides, resource, request)
+        return self._describe_settings_of(overrides, topic.replicas_count, resource, request)
 
-    def describe_topic_settings(self, overrides: Mapping[str, str]) -> tuple[DescribedConfig, ...]:
+    def describe_topic_settings(
+        self, overrides: Mapping[str, str], replicas_count: int
+    ) -> tuple[DescribedConfig, ...]:
         """Return all settings of a topic that overrides the given ones."""
         resource = ConfigResource(int(ResourceType.TOPIC), "", None)
         request = DescribeResourcesRequest((), False, False)
-        configs = self._describe_settings_of(overrides, resource, request)
+        configs = self._describe_settings_of(overrides, replicas_count, resource, request)
         return tuple(self._of_release(resource, configs))
 
     def _describe_settings_of(
         self,
         overrides: Mapping[str, str],
+        replicas_count: int,
         resource: ConfigResource,
         request: DescribeResourcesRequest,
     ) -> list[DescribedConfig]:
@@ -213,7 +216,7 @@ class ConfigApis:
 
         def synonyms(name: str) -> list[ConfigSynonym]:
             broker_name = TOPIC_DEFAULTS.get(name)
-            found = [] if broker_name is None else self._settings.synonyms(broker_name)
+            found = self._settings.synonyms(broker_name, replicas_count) if broker_name else []
             if name in _WITHOUT_DEFAULT:
                 found = [each for each in found if each.source != ConfigSource.DEFAULT_CONFIG]
             if name in overrides:

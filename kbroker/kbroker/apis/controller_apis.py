@@ -63,7 +63,7 @@ _UNDECIDED: Final = (*_ELSEWHERE, KafkaErrorCode.UNKNOWN_SERVER_ERROR)
 """The errors that say nothing about the item itself."""
 _UNKNOWN_TOPIC: Final = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-DescribeSettings = Callable[[Mapping[str, str]], tuple[admin.DescribedConfig, ...]]
+DescribeSettings = Callable[[Mapping[str, str], int], tuple[admin.DescribedConfig, ...]]
 
 
 class ControllerApis:
@@ -115,9 +115,13 @@ class ControllerApis:
             context.answer(broker.CreateTopicsResponse(made))
             return
         # The topics of a large request usually have the same settings.
-        once = cache(lambda configs: describe(dict(configs)))
+        once = cache(lambda configs, replicas_count: describe(dict(configs), replicas_count))
         overrides = {topic.name: tuple(topic.configs) for topic in topics}
-        described = {each.name: once(overrides[each.name]) for each in made if not each.error_code}
+        described = {
+            each.name: once(overrides[each.name], each.replication_factor)
+            for each in made
+            if not each.error_code
+        }
         context.answer(CreatedTopics(made, described))
 
     def _refused_by_release(

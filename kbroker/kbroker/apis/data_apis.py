@@ -45,9 +45,10 @@ from ..network.limits import Limits
 from ..network.refusals import MAX_CLIENT_ENTRIES, RecentRequests
 from ..network.requests import Handler, RequestContext, route
 from ..network.response_memory import ResponseMemory
-from ..replication.delayed import ColdReads, DelayedProduce, Waits
+from ..replication.delayed import Answer, ColdReads, DelayedProduce, Waits
 from ..replication.fetches.consumer_fetches import ConsumerFetches
-from ..replication.fetches.follower_fetches import FollowerFetches
+from ..replication.fetches.follower_fetches import NO_SESSION, FollowerFetches
+from ..replication.fetches.legacy_fetches import LAST_LEGACY_FETCH, LegacyFetch
 from ..replication.pure.purgatory import Purgatory
 from ..replication.replica import READ_COMMITTED, Appended, Replica, no_offset
 from ..replication.replica_manager import ReplicaManager
@@ -91,6 +92,7 @@ class DataApis:
         self._transactions = transactions
         self._replicas = replicas
         self._control = control
+        self._clock = clock
 
         self.cold_reads = ColdReads(disk, memory=response_memory)
         self.waits = Waits(purgatory, clock, arm_timer)
@@ -203,8 +205,26 @@ class DataApis:
             if request.session_epoch == 0:
                 self.follower_fetches.on_connection(request.replica_id, context.link)
         else:
-            operation = self._consumer_fetches.begin(request, context)
+            answer = self._consumer_answer(context, request)
+            operation = self._consumer_fetches.begin(request, context, answer)
         self.waits.for_fetch(context, operation, request.max_wait_ms)
+
+    def _consumer_answer(
+        self, context: RequestContext[FetchResponse], request: FetchRequest
+    ) -> Answer:
+        version = context.kafka_version if request.session_epoch == NO_SESSION else None
+        if version is None or version > LAST_LEGACY_FETCH:
+            return context.answer
+
+        fetch = LegacyFetch(
+            request,
+            context,
+            replicas=self._replicas,
+            cold_reads=self.cold_reads,
+            waits=self.waits,
+            clock=self._clock,
+        )
+        return fetch.on_response
 
     def on_list_offsets(
         self, context: RequestContext[ListOffsetsResponse], request: ListOffsetsRequest

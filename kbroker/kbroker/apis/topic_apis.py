@@ -209,11 +209,12 @@ class TopicApis:
                 )
                 continue
             try:
-                settings = self._topic_defaults().with_overrides(topic.configs).as_texts()
+                config = self._topic_defaults().with_overrides(topic.configs)
             except ConfigError as error:  # another tool has written invalid settings
                 code = KafkaErrorCode.INVALID_CONFIG
                 results.append(DescribeConfigsResult(name, int(code), str(error), ()))
                 continue
+            settings = config.for_replicas(topic.replicas_count).as_texts()
             entries = tuple(
                 [
                     ConfigEntry(each, value, each not in topic.configs, documents.get(each, ""))

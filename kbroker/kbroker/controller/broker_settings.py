@@ -15,6 +15,7 @@ from functools import cache
 from typing import Final
 
 from duolog_protocol.broker.admin_messages import ConfigSource, ConfigSynonym
+from duolog_protocol.broker.min_isr import AUTOMATIC_MIN_ISR, MIN_ISR_SETTING, effective_min_isr
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.kafka.metadata_versions import KAFKA_4_4, RELEASES
 from duolog_runtime.daemon.config import field_docs
@@ -91,8 +92,11 @@ class BrokerSettings:
         """Return the effective value of a setting; None if the broker has no such setting."""
         return self.value(name) if name in self._built_in else None
 
-    def synonyms(self, name: str) -> list[ConfigSynonym]:
-        """Return all values of a setting with their sources; the first one is effective."""
+    def synonyms(self, name: str, replicas_count: int | None = None) -> list[ConfigSynonym]:
+        """Return all values of a setting with their sources; the first one is effective.
+
+        `replicas_count` belongs to the topic in question. None stands for a new topic.
+        """
         places = (
             (self._dynamic, ConfigSource.DYNAMIC_BROKER_CONFIG),
             (self._dynamic_default, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG),
@@ -101,9 +105,13 @@ class BrokerSettings:
         )
         values = [(texts[name], int(source)) for texts, source in places if name in texts]
 
-        # Clients use this value in their own requests, so they must never see the placeholder.
+        # Clients use these values in their own requests, so they must never see a placeholder.
         if name == REPLICATION_FACTOR:
             automatic = min(max(self._members_count(), 1), MAX_AUTOMATIC_REPLICAS)
+            values = [(str(int(text) or automatic), source) for text, source in values]
+        elif name == MIN_ISR_SETTING:
+            replicas_count = replicas_count or self.number(REPLICATION_FACTOR)
+            automatic = effective_min_isr(AUTOMATIC_MIN_ISR, replicas_count)
             values = [(str(int(text) or automatic), source) for text, source in values]
         return [ConfigSynonym(name, text, source) for text, source in values]
 

@@ -38,6 +38,7 @@ from ..metadata.metadata_image import EMPTY_IMAGE, MetadataImage
 from ..network.dialer import PLAIN_DIALER, Dialer
 from .active_controller.feature_control import FeatureControl
 from .active_controller.handover_calls import LocalHandover
+from .active_controller.ignored_requests import IgnoredRequests
 from .active_controller.member_control import MemberControl
 from .active_controller.partition_control import PartitionControl
 from .active_controller.topic_control import TopicControl
@@ -97,6 +98,7 @@ class ClusterControl:
         self._configs = ConfigControl(link, settings, clock, log)
         self._features = FeatureControl(link, log)
         self._members = MemberControl(link, log)
+        self.ignored_requests = IgnoredRequests(link, log)
 
     @property
     def image(self) -> MetadataImage:

@@ -1,8 +1,9 @@
 """Decides which brokers are members of the cluster, and where new replicas may go. No I/O.
 
 A broker becomes a member when the controller sees its registration. It remains a member after it
-has stopped, until an operator unregisters it. A stopped member gets new replicas only if the
-registered brokers do not suffice. It is then neither the preferred leader nor in the ISR.
+has stopped, until an operator unregisters it, or a new generated id replaces its own.
+A stopped member gets new replicas only if the registered brokers do not suffice. It is then neither
+the preferred leader nor in the ISR.
 
 Source: KIP-631 (fenced brokers); Kafka `StripedReplicaPlacer`.
 """
@@ -18,6 +19,8 @@ from .listeners import NamedListener
 from .metadata_image import MetadataImage
 from .topic_rules.replica_placement import place_replicas
 
+RESERVED_BROKER_MAX_ID: Final = 1000
+"""Generated broker ids are above this one."""
 MAX_STOPPED_MEMBERS: Final = 500
 """Brokers with generated ids can leave a member behind at each start. The oldest ones go first."""
 
@@ -67,6 +70,18 @@ def updated_members(stored: MemberList, image: MetadataImage, controller_epoch: 
     if stopped and was_neglected:
         # The last controller may have been of an earlier release, where a drain removed a broker.
         removed += set(stopped) - _brokers_with_replicas(image)
+
+    # A broker with a generated id gets a new one if it starts on an empty directory. Its old id
+    # never returns, and must get no more replicas.
+    addresses = {
+        (broker.host, broker.port)
+        for broker_id, broker in image.brokers.items()
+        if broker_id > RESERVED_BROKER_MAX_ID
+    }
+    for broker_id in stopped:
+        member = stored.brokers[broker_id]
+        if broker_id > RESERVED_BROKER_MAX_ID and (member.host, member.port) in addresses:
+            removed.append(broker_id)
 
     members = dict(stored.without(removed).brokers)
     for broker_id, broker in image.live_brokers.items():

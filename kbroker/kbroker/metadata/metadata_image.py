@@ -260,6 +260,11 @@ class PartitionImage(NamedTuple):
         """The replicas, and the reassignment in progress."""
         return Assignment(self.replicas, self.adding_replicas, self.removing_replicas)
 
+    @property
+    def replicas_count(self) -> int:
+        """The replication factor, without the replicas that a reassignment is adding."""
+        return len(self.replicas) - len(self.adding_replicas)
+
     def with_assignment(self, assignment: Assignment) -> PartitionImage:
         """Return the partition after a step of a reassignment."""
         replicas, adding, removing = assignment
@@ -282,6 +287,11 @@ class TopicImage(NamedTuple):
     """Settings of this topic, by Kafka's names; the broker's defaults apply to all others."""
     has_settings: bool = True
     """False if the znode with the settings is missing, or is that of another topic."""
+
+    @property
+    def replicas_count(self) -> int:
+        """The highest replication factor among the partitions."""
+        return max([partition.replicas_count for partition in self.partitions.values()], default=1)
 
 
 class DeletionOrder(NamedTuple):

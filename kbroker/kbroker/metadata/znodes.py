@@ -52,7 +52,8 @@ CONFIG_CHANGES: Final = "/config/changes"
 CONFIG_CHANGE_PREFIX: Final = "config_change_"
 ALL_BROKERS: Final = "<default>"
 """Name of the znode with the dynamic settings of all brokers."""
-DELETE_TOPICS: Final = "/admin/delete_topics"
+ADMIN: Final = "/admin"
+DELETE_TOPICS: Final = f"{ADMIN}/delete_topics"
 CLUSTER_ID: Final = "/cluster/id"
 FEATURES: Final = "/feature"
 PRODUCER_IDS: Final = "/latest_producer_id_block"
@@ -60,7 +61,6 @@ FIRST_CONTROLLER_EPOCH: Final = 0
 PRODUCER_ID_BLOCK: Final = 1000
 PRODUCER_IDS_PER_MS: Final = 1024
 """More than any cluster allocates, so the time of day gives an id above all used ones."""
-RESERVED_BROKER_MAX_ID: Final = 1000
 _INT32_MAX: Final = (1 << 31) - 1
 _EPOCH_MAX: Final = 1 << 30
 """Maximum leader epoch accepted from a znode; leaves 2^30 elections before int32 overflows."""

@@ -316,6 +316,12 @@ class Request:
         return self.speaks_kafka and self._requests.is_legacy_producer(call.header[0].version)
 
     @property
+    def kafka_version(self) -> int | None:
+        """Version of the request in Kafka's protocol; None in duolog's own protocol."""
+        call: Any = self.call
+        return int(call.header[0].version) if self.speaks_kafka else None
+
+    @property
     def commit_wait_ms(self) -> int:
         """Time for which this request has waited behind the connection's offset commits."""
         return self._requests.commit_wait_ms

@@ -47,6 +47,11 @@ class RequestContext[Response](Protocol):
         ...
 
     @property
+    def kafka_version(self) -> int | None:
+        """Version of the request in Kafka's protocol; None in duolog's own protocol."""
+        ...
+
+    @property
     def commit_wait_ms(self) -> int:
         """Time for which this request has waited behind the connection's offset commits."""
         ...

@@ -19,6 +19,7 @@ from functools import cache, partial
 from itertools import groupby
 from typing import Protocol
 
+from duolog_protocol.broker.min_isr import effective_min_isr
 from duolog_protocol.errors import (
     ConfigError,
     CorruptRecordError,
@@ -341,14 +342,15 @@ class ReplicaRoles:
     def _apply_partitions(
         self, config: TopicConfig, partitions: Mapping[TopicPartition, PartitionImage]
     ) -> None:
-        with_min_isr = cache(lambda factor: replace(config, min_insync_replicas=factor))
+        with_min_isr = cache(lambda min_isr: replace(config, min_insync_replicas=min_isr))
         for key, partition in partitions.items():
             effective = config
-            factor = len(partition.replicas) - len(partition.adding_replicas)
+            min_isr = effective_min_isr(config.min_insync_replicas, partition.replicas_count)
             # Unlike Kafka, a small cluster creates its internal topics with fewer replicas.
-            may_lower = self._lowers_min_isr or key.topic in INTERNAL_TOPICS
-            if may_lower and factor < config.min_insync_replicas:  # Kafka's `effectiveMinIsr`
-                effective = with_min_isr(factor)
+            if not self._lowers_min_isr and key.topic not in INTERNAL_TOPICS:
+                min_isr = max(min_isr, config.min_insync_replicas)
+            if min_isr != config.min_insync_replicas:
+                effective = with_min_isr(min_isr)
 
             replica = self._replicas.get(key)
             if replica is None:

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final, Literal
 
 from duolog.zk.pure.session import parse_hosts
+from duolog_protocol.broker.min_isr import AUTOMATIC_MIN_ISR, MIN_ISR_SETTING
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.kafka.releases import KafkaRelease, kafka_release
 from duolog_runtime.daemon.config import is_loopback, require
@@ -283,7 +284,9 @@ class BrokerConfig:
     """Default for the topic setting `file.delete.delay.ms` (Kafka:
     `log.segment.delete.delay.ms`)."""
     min_insync_replicas: int = _TOPIC.min_insync_replicas
-    """Default for the topic setting `min.insync.replicas` (Kafka: `min.insync.replicas`)."""
+    """Default for the topic setting `min.insync.replicas`; 0 means 2 for a partition with three or
+    more replicas, and otherwise 1. With Kafka's settings file or the image's `KAFKA_` variables,
+    the default is 1 (Kafka: `min.insync.replicas`)."""
     unclean_leader_election_enable: bool = _TOPIC.unclean_leader_election_enable
     """Default for the topic setting `unclean.leader.election.enable` (Kafka:
     `unclean.leader.election.enable`)."""
@@ -716,6 +719,8 @@ class BrokerConfig:
             for name, broker_name in TOPIC_DEFAULTS.items()
             if hasattr(self, field_of(broker_name))
         }
+        if self.min_insync_replicas == AUTOMATIC_MIN_ISR:
+            del given[MIN_ISR_SETTING]  # no topic may set this value
         try:
             return _topic_config(tuple(given.items()))
         except InvalidSettingError as error:

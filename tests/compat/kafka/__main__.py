@@ -29,6 +29,7 @@ from .clients import CLIENTS, Client
 from .runs import Outcome, Run, run_client
 from .scenarios import NAMES, QUICK
 from .security import DENIED, SecuredBroker, expecting_denial
+from .skipped_offsets import SKIPPED, run_with_gaps
 from .streams import run_streams
 from .table import SECURITY_TOOLS, STREAMS, TOOLS, render
 from .tools import run_tools
@@ -69,7 +70,10 @@ async def run_all(
                     continue
                 await secured.prepare(client.name)
                 command = ["env", f"KAFKA_LOGINS={secured.logins}", *command]
-                run = runs[client] = await run_client(pair, command, names)
+                plain = [name for name in names if name != SKIPPED]
+                run = runs[client] = await run_client(pair, command, plain or ["produce-none"])
+                if SKIPPED in names:
+                    run.outcomes[SKIPPED] = await run_with_gaps(command)
                 if DENIED in names:
                     run.outcomes[DENIED] = expecting_denial(run.outcomes[DENIED])
                 report(f"{client.name} {run.version}", run.outcomes)

@@ -89,9 +89,8 @@ SARAMA: Final = "v1.62.0"
 OLD_SARAMA: Final = "v1.45.1"
 
 
-def sarama_program(name: str, version: str, *sources: Path) -> list[str]:
-    """Build sources with Sarama, and return the command that runs them. Raises NotRunError."""
-    requirements = f"github.com/IBM/sarama {version}\ngithub.com/xdg-go/scram v1.1.2\n"
+def go_module_program(name: str, requirements: str, *sources: Path) -> list[str]:
+    """Build sources with these lines of `go.mod`, and return the command. Raises NotRunError."""
     module = f"module program\ngo 1.24\nrequire (\n{requirements})\n"
 
     def build(folder: Path) -> None:
@@ -101,7 +100,19 @@ def sarama_program(name: str, version: str, *sources: Path) -> list[str]:
         run(["go", "build", "-mod=mod", "-o", "program", "."], folder)
 
     parts = [module, *(source.read_text() for source in sources)]
-    return [str(prepared(f"{name}-{version}", parts, build) / "program")]
+    return [str(prepared(name, parts, build) / "program")]
+
+
+def sarama_program(name: str, version: str, *sources: Path) -> list[str]:
+    """Build sources with Sarama, and return the command that runs them. Raises NotRunError."""
+    requirements = f"github.com/IBM/sarama {version}\ngithub.com/xdg-go/scram v1.1.2\n"
+    return go_module_program(f"{name}-{version}", requirements, *sources)
+
+
+def kafka_go() -> list[str]:
+    """Run the program for kafka-go."""
+    sources = PROGRAMS / "go/harness.go", *sorted((PROGRAMS / "kafka_go").glob("*.go"))
+    return go_module_program("kafka-go", "github.com/segmentio/kafka-go v0.4.51\n", *sources)
 
 
 def sarama() -> list[str]:
@@ -158,6 +169,7 @@ CLIENTS: Final = (
     ),
     Client("franz-go", "franz-go", franz_go),
     Client("sarama", "Sarama", sarama),
+    Client("kafka-go", "kafka-go", kafka_go),
     Client("kafkajs", "kafkajs", lambda: node_program("kafkajs", PROGRAMS / "node/scenarios.js")),
     Client("kcat", "kcat", kcat),
 )

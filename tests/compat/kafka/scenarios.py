@@ -32,6 +32,7 @@ SECTIONS: Final = {
         Scenario("assign", "Consume assigned partitions"),
         Scenario("seek", "Seek to an offset, to the beginning and to the end"),
         Scenario("offsets-for-times", "Find offsets by timestamp"),
+        Scenario("skipped-offsets", "Read a log with gaps at its start, middle and end"),
         Scenario("group-rebalance", "A second member joins a group and leaves it"),
         Scenario("cooperative-rebalance", "The same; members keep partitions (KIP-429)"),
         Scenario("static-membership", "A static member restarts without a rebalance"),

@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 
 import pytest
 
@@ -63,8 +64,12 @@ def test_a_half_emptied_directory_is_refused(user, emptied):
     assert send(user.start("--data", "kept")) == 0
     assert user.run("down").returncode == 0
     shutil.rmtree(user.home / "a/kept" / emptied)
-    done = user.run(*UP, "--data", "kept")
-    assert done.returncode == 1 and f"rm -r {user.home}/a/kept" in done.stderr
+    commands = [[*UP, "--data", "kept"], ["run", "--data", "kept", "true"]]
+    if emptied == "kbroker":  # brokers without metadata may wait for a rebuild in the foreground
+        commands.append(["up", "--port", "0", "--data", "kept"])
+    for words in commands:
+        done = user.run(*words)
+        assert done.returncode == 1 and f"rm -r {user.home}/a/kept" in done.stderr
     assert not (user.home / "a/kept" / emptied).exists()
 
 
@@ -74,3 +79,54 @@ def test_the_port_of_another_project_is_refused(user):
     user.start(*words)
     done = user.run(*UP, *words, at="b")
     assert (done.returncode, done.stdout) == (2, "") and "another project" in done.stderr
+
+
+def crash(user, cluster):
+    os.kill(cluster["pid"], signal.SIGKILL)
+    poll(lambda: user.status()[1][0]["state"] == "ended")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "options",
+    [
+        ["--data", "kept", "--registry"],
+        pytest.param(["--brokers", "2"], marks=pytest.mark.costly),
+        pytest.param(["--faults", "--brokers", "2"], marks=pytest.mark.costly),
+    ],
+)
+def test_a_command_without_options_means_the_cluster_of_its_project(user, options):
+    def addresses(cluster):
+        return [cluster.get(name) for name in ("bootstrap_servers", "zookeeper", "registry_url")]
+
+    (user.home / "a/.git").mkdir(parents=True)
+    first = user.start(*options)
+    assert send(first) == 0
+    assert json.loads(user.run("up", "-d", "--json").stdout)["pid"] == first["pid"]
+
+    crash(user, first)
+    second = json.loads(user.run("up", "-d", "--json", at="a/below").stdout)
+    assert addresses(second) == addresses(first) and send(second) == 1
+
+
+@pytest.mark.long
+@pytest.mark.costly
+def test_an_empty_cluster_says_where_the_records_of_its_project_are(user):
+    kept = user.start("--data", "kept")
+    assert "starting a separate cluster" in user.run(*UP).stderr
+    assert user.run("down", "--all").returncode == 0
+    assert f"doesn't use the records in {kept['data']}" in user.run(*UP).stderr
+
+
+@pytest.mark.long
+@pytest.mark.costly
+def test_a_taken_port_is_replaced_and_down_says_what_it_deletes(user):
+    first = user.start()
+    crash(user, first)
+    with socket.create_server(("127.0.0.1", port_of(first))):
+        done = user.run(*UP)
+    assert "has taken the port of the brokers" in done.stderr
+
+    crash(user, json.loads(done.stdout))
+    said = user.run("down").stdout
+    assert said.startswith("deleted the temporary records") and "no cluster" not in said

@@ -149,6 +149,17 @@ async def test_unsafe_offsets_and_a_forgotten_throttle(user):
     assert "t,0,1" in await user.types("group export-offsets g")
 
 
+async def test_a_request_in_a_znode_is_reported_until_it_is_deleted(user):
+    await user.start()
+    await user.types("zk create /admin/preferred_replica_election")
+    said = await user.sees("is ignoring the request in the znode /admin/preferred_replica_election")
+    assert "request_ignored" in user.cluster.brokers[0].log.events
+
+    await user.paste("cluster elect-leaders", said)
+    await user.paste("zk rm", said)
+    assert "healthy" in await user.sees("is ignoring", is_shown=False)
+
+
 async def test_a_timestamp_in_the_future(user):
     await user.start()
     await user.types(f"topic alter t -c message.timestamp.after.max.ms={1 << 62}")

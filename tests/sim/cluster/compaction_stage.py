@@ -41,6 +41,7 @@ class CompactionStage(DisasterStage):
         self.cluster.broker_settings.update(
             log_cleaner_backoff_ms=int(ROUND_S * 1000),
             log_max_open_files=100,
+            min_insync_replicas=1,  # the stories write while two brokers are down
             transaction_state_log_num_partitions=1,
         )
         self.expected = {key: Expected(key) for key in (KEY, OFFSETS)}

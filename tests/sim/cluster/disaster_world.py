@@ -20,6 +20,7 @@ from duolog_protocol.errors import DataDirectoryError, DiskFullError
 from . import by_hand
 from .clients import CONNECTION
 from .custody import Custody, watching_the_door
+from .drawn_settings import drawn_min_isr
 from .remedies import Operator
 from .stage import IDS, MARKED_EVENTS, Stage
 from .world import FAMILY_SIZE
@@ -171,7 +172,7 @@ class DisasterWorld:
             replica_assignments={x: rng.sample(IDS, factor) for x in range(rng.choice([1, 1, 2]))},
             topic_configs={
                 "durability": rng.choice(["fsync", "fsync", "replicated"]),
-                "min.insync.replicas": rng.choice([1, 2]),
+                **drawn_min_isr(rng, factor),
                 "segment.bytes": rng.choice([300, 300, 300, 100_000]),
                 "unclean.leader.election.enable": rng.random() < 0.2,
             },

@@ -55,3 +55,9 @@ def drawn_early_threshold(rng: random.Random) -> Iterator[None]:
         mock.patch.object(log_cleaner, "EARLY_MIN_BYTES", size_bytes),
     ):
         yield
+
+
+def drawn_min_isr(rng, replicas_count):
+    """Return a topic's `min.insync.replicas`. Three replicas get their 2 from the default."""
+    min_isr = rng.choice([1, 2])
+    return {} if (min_isr, replicas_count) == (2, 3) else {"min.insync.replicas": min_isr}

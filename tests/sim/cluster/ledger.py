@@ -55,7 +55,9 @@ class Ledger:
         self.topic_id = topic_id
         self.is_synced = configs.get("durability", "fsync") == "fsync"
         self.allows_unclean = configs.get("unclean.leader.election.enable") == "true"
-        self.configured_min_isr = int(configs.get("min.insync.replicas", 1))
+        self.configured_min_isr = int(configs.get("min.insync.replicas", 0))
+        """0 if the topic relies on the brokers' default."""
+        self._has_had_under_three_replicas = False
 
         self.replicas: list[int] = []
         self.target: set[int] | None = None
@@ -86,7 +88,8 @@ class Ledger:
 
     @property
     def min_isr(self) -> int:
-        return min(self.configured_min_isr, len(self.replicas))
+        default = 1 if self._has_had_under_three_replicas else 2
+        return min(self.configured_min_isr or default, len(self.replicas))
 
     @property
     def may_stay_offline(self) -> bool:
@@ -159,6 +162,7 @@ class Ledger:
 
     def on_reassignment(self, adding: Sequence[int], removing: Sequence[int]) -> None:
         """Check the progress of a reassignment, after `replicas` and `state` were updated."""
+        self._has_had_under_three_replicas |= len(self.replicas) - len(adding) < 3
         if adding or removing:
             self.target = {*self.replicas} - {*removing}
             return

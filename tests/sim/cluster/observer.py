@@ -25,6 +25,7 @@ class Observer:
 
     def __init__(self, cluster: SimCluster, note: Callable[..., None]) -> None:
         self._note = note
+        self._broker_settings = cluster.broker_settings
         self.ledgers: dict[tuple[str, int], Ledger] = {}
         """By topic id and partition; also those of deleted topics."""
         self.current: dict[TopicPartition, Ledger] = {}
@@ -95,6 +96,8 @@ class Observer:
             key, identity = TopicPartition(name, int(number)), (topic["topic_id"], int(number))
             if identity not in self.ledgers:
                 configs = json.loads(nodes[f"/config/topics/{name}"].data)["config"]
+                default = self._broker_settings.get("min_insync_replicas", 0)
+                configs.setdefault("min.insync.replicas", default)
                 self.ledgers[identity] = Ledger(key, topic["topic_id"], configs)
                 self.ledgers[identity].is_created_again = len(self.history_of(key)) > 1
                 for loss in self._losses:  # the registration of a dead broker can still exist

@@ -23,6 +23,7 @@ from duolog_cluster.sim import SimMachine
 from duolog_cluster.sim.cluster import SimMember
 from tests.sim.position_limit import drawn_position_limit
 
+from .drawn_settings import drawn_min_isr
 from .paths import choose_paths
 from .scenarios import restore_metadata
 from .stage import IDS, Stage
@@ -183,7 +184,7 @@ class ClusterWorld:
             replica_assignments={each: rng.sample(IDS, factor) for each in range(partitions_count)},
             topic_configs={
                 "durability": durability,
-                "min.insync.replicas": rng.choice([1, 2]),
+                **drawn_min_isr(rng, factor),
                 "segment.bytes": rng.choice([400, 100_000]),
                 "unclean.leader.election.enable": rng.random() < 0.1,
             },

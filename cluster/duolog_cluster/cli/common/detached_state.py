@@ -39,8 +39,9 @@ TEMPORARY_FILE: Final = "delete-after-stop"
 """Permits the deletion of the data directory that contains it."""
 MAX_LOG_BYTES: Final = 8 << 20
 """Size at which a log moves to `log.1`, and replaces the previous part."""
-MAX_ABANDONED_LOGS: Final = 20
-"""Number of crash logs that are kept for clusters whose directory has been deleted."""
+MAX_ENDED_CLUSTERS: Final = 20
+"""Number of crashed clusters whose logs and temporary data are kept: for each directory that has
+started clusters, and for all deleted directories together."""
 _PREFIX: Final = "project-"
 
 
@@ -79,6 +80,10 @@ class ClusterRecord(NamedTuple):
     """Whether `duolog down` has run after the cluster's end."""
     is_resumed: bool = False
     """Whether the cluster has taken over the temporary data of one that ended by itself."""
+    words: Sequence[str] = ()
+    """The options of `duolog up` that describe the cluster, as the user has typed them."""
+    service_ports: Mapping[str, Sequence[int]] = {}
+    """The ports of each service when this cluster, or the one that it resumes, was last ready."""
 
     def moved_to(self, directory: str) -> ClusterRecord:
         """Return the record for the present name of the folder that has started the cluster."""
@@ -97,23 +102,34 @@ class ClusterRecord(NamedTuple):
 
 
 class DetachedCluster:
-    """The folder of one cluster. It stays open until this process exits."""
+    """The folder of one cluster. If that is running, it stays open until this process exits."""
 
     def __init__(self, folder: str) -> None:
         self.folder = folder
         self.log_path = f"{folder}/log"
         self.socket_path = f"{folder}/control"
         self._probe = os.open(folder, os.O_RDONLY)
-        self.is_running = not self.has_ended()
+        self._device = os.fstat(self._probe).st_dev
+        self.is_running = not _try_lock(self._probe, is_shared=True)
         """At the time of the listing."""
 
         self.record = ClusterRecord({}, [], "")
         self.reload()
 
+        # A running cluster deletes its log when it stops, so that must be open by then. There can
+        # be more ended clusters than file descriptors.
         self._log: int | None = None
-        with suppress(FileNotFoundError):
-            self._log = os.open(self.log_path, os.O_RDONLY)
         self._unfinished_line = b""
+        if self.is_running:
+            self._open_log()
+        else:
+            os.close(self._probe)
+
+    def _open_log(self) -> int | None:
+        if self._log is None:
+            with suppress(FileNotFoundError):
+                self._log = os.open(self.log_path, os.O_RDONLY)
+        return self._log
 
     def reload(self) -> None:
         """Read the record, which a cluster completes during its start."""
@@ -139,7 +155,7 @@ class DetachedCluster:
 
     def has_ended(self) -> bool:
         """Return whether all processes of the cluster have exited."""
-        return _try_lock(self._probe, is_shared=True)
+        return not self.is_running or _try_lock(self._probe, is_shared=True)
 
     def is_local(self) -> bool:
         """Return False for a cluster of another machine or container that shares the home."""
@@ -150,7 +166,7 @@ class DetachedCluster:
         # A lock that looks free may be held on another machine.
         if record.boot_id != machine_boot_id():
             return record.host_name == socket.gethostname()
-        return record.device == os.fstat(self._probe).st_dev
+        return record.device == self._device
 
     def has_temporary_records(self) -> bool:
         """Return whether an ended cluster has left temporary data that a start can resume."""
@@ -182,7 +198,7 @@ class DetachedCluster:
 
     def read_log(self) -> list[str]:
         """Return the complete lines of the log that this object has not returned yet."""
-        if (log := self._log) is None:
+        if (log := self._open_log()) is None:
             return []
         text = self._unfinished_line
         position = os.lseek(log, 0, os.SEEK_CUR)
@@ -253,19 +269,23 @@ def listed_clusters(*, prunes: bool = True) -> Iterator[list[DetachedCluster]]:
 
 
 def _prune(clusters: list[DetachedCluster]) -> list[DetachedCluster]:
-    """Remove the ended clusters that no project can clean up any more, and return the others."""
-    ended = [cluster for cluster in clusters if not cluster.is_running]
-    ownerless = [cluster for cluster in ended if not cluster.record.project]
-    abandoned = [
-        cluster
-        for cluster in ended
-        if cluster.record.project
-        and not os.path.isdir(cluster.record.directory)
-        and not cluster.has_temporary_records()
-    ]
-    for cluster in abandoned:
-        cluster.remove_temporary_data()
-    removed = ownerless + abandoned[:-MAX_ABANDONED_LOGS]
+    """Remove the ended clusters that are ownerless or over the limit, and return the others."""
+    removed = []
+    by_directory: dict[str | None, list[DetachedCluster]] = {}
+    for cluster in clusters:
+        if cluster.is_running:
+            continue
+        if not cluster.record.project:
+            removed.append(cluster)
+        elif os.path.isdir(cluster.record.directory):
+            by_directory.setdefault(cluster.record.directory, []).append(cluster)
+        else:
+            by_directory.setdefault(None, []).append(cluster)
+            if not cluster.has_temporary_records():
+                cluster.remove_temporary_data()
+
+    for ended in by_directory.values():
+        removed += ended[:-MAX_ENDED_CLUSTERS]
     for cluster in removed:
         cluster.remove()
     return [cluster for cluster in clusters if cluster not in removed]

@@ -6,6 +6,7 @@ because the `duolog down` that follows must not stop the cluster of a neighbour.
 
 from __future__ import annotations
 
+import json
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,8 @@ from duolog_runtime.system.background import working_directory_of
 
 _FILE: Final = "projects"
 """Contains their paths, each followed by a null byte."""
+_DATA_FILE: Final = "data-directories.json"
+"""Maps such a folder to the last directory that it has given to --data."""
 
 
 def work_tree_of(directory: str) -> str | None:
@@ -75,7 +78,29 @@ def forget_folder(state: str, folder: str) -> None:
     _store(state, [path for path in known_folders(state) if path != folder])
 
 
+def last_data_directory(state: str, folder: str) -> str:
+    """Return the last --data of a folder; empty if it had none, or that no longer exists."""
+    return _data_directories(state).get(folder, "")
+
+
+def remember_data_directory(state: str, folder: str, data: str) -> None:
+    """Store the --data of a folder. Call this in `listed_clusters`."""
+    text = json.dumps(_data_directories(state) | {folder: data})
+    _replace(Path(state, _DATA_FILE), text.encode())
+
+
+def _data_directories(state: str) -> dict[str, str]:
+    with suppress(FileNotFoundError, ValueError):  # a power failure can leave the file empty
+        stored = json.loads(Path(state, _DATA_FILE).read_bytes())
+        return {x: data for x, data in stored.items() if os.path.isdir(x) and os.path.isdir(data)}
+    return {}
+
+
 def _store(state: str, folders: list[str]) -> None:
-    new = Path(state, f"{_FILE}.new")
-    new.write_bytes(os.fsencode("".join(f"{path}\0" for path in folders)))
-    new.replace(Path(state, _FILE))
+    _replace(Path(state, _FILE), os.fsencode("".join(f"{path}\0" for path in folders)))
+
+
+def _replace(path: Path, content: bytes) -> None:
+    new = path.with_suffix(".new")
+    new.write_bytes(content)
+    new.replace(path)

@@ -26,6 +26,7 @@ from duolog_runtime.system.background import fork_into_background, open_standard
 from duolog_runtime.system.private_sockets import serve_privately
 from duolog_runtime.system.processes import share_lock_with_guards
 
+from ...launch.data_check import BROKER_FOLDERS, ZK_FOLDERS, files_in, require_whole_directory
 from ...launch.processes import METADATA_LOST
 from ..common.detached_selection import nearest
 from ..common.detached_state import (
@@ -39,20 +40,21 @@ from ..common.detached_state import (
     listed_clusters,
     state_directory,
 )
-from ..common.projects import folder_id, forget_folder, project_of, remember_folder
+from ..common.projects import (
+    folder_id,
+    forget_folder,
+    last_data_directory,
+    project_of,
+    remember_data_directory,
+    remember_folder,
+)
 from ..interrupts import on_interrupt
 from ..output import error_text
 from .announcement import Announcement
 from .launch_options import LaunchOptions
 from .launcher import say
-from .readiness import (
-    BROKER_FOLDERS,
-    ZK_FOLDERS,
-    files_in,
-    lost_files,
-    require_whole_directory,
-    silent_servers,
-)
+from .readiness import lost_files, silent_servers
+from .resuming import cluster_words
 
 _ROTATION_SECONDS: Final = 1.0
 
@@ -129,6 +131,7 @@ def _record_of(
     directory = register_folder()
     return ClusterRecord(
         options=given,
+        words=cluster_words(words),
         ports=list(range(cluster.port, cluster.port + cluster.brokers)) if cluster.port else [],
         data=os.path.realpath(cluster.data) if cluster.data else "",
         project=project_of(directory),
@@ -170,14 +173,37 @@ def _add_successor(
     resumed = next((cluster for cluster in reversed(same) if cluster.has_temporary_records()), None)
     if resumed is not None:
         wanted = wanted._replace(data=resumed.record.data, is_resumed=True)
+    predecessors = [resumed] if resumed else [x for x in same if not x.record.is_dismissed]
+    if predecessors:
+        wanted = wanted._replace(service_ports=predecessors[-1].record.service_ports)
     if wanted.data:
         require_whole_directory(wanted.data, is_temporary=wanted.is_resumed)
 
+    _mention_other_records(wanted, own)
     _remove_ended(wanted, own, clusters)
     added = add_cluster(wanted)
     if resumed is not None:
         resumed.remove_folder()
     return added
+
+
+def _mention_other_records(wanted: ClusterRecord, own: list[DetachedCluster]) -> None:
+    """Say where the project's records are, if the new cluster doesn't get them."""
+    for cluster in own:
+        if cluster.is_running:
+            names = ", ".join(_differences(wanted, cluster.record)) or "its commands"
+            say(f"starting a separate cluster, because {cluster.record} differs in {names}")
+
+    # `duolog down` has removed the record of a cluster, but not its --data.
+    data = last_data_directory(state_directory(), wanted.directory)
+    is_listed = any(x.record.data == data and not x.record.is_dismissed for x in own)
+    if data and data != wanted.data and not is_listed:
+        say(
+            f"this cluster doesn't use the records in {data}; to resume those, run `duolog down`, "
+            f"and start with --data {shlex.quote(data)}"
+        )
+    if wanted.options.get("--data"):
+        remember_data_directory(state_directory(), wanted.directory, wanted.data)
 
 
 def _remove_ended(

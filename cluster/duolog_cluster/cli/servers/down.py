@@ -37,14 +37,17 @@ def run(words: Sequence[str]) -> int:
         for cluster in crashed.values():
             with suppress(OSError):
                 cluster.update(is_dismissed=True)
+    emptied = [cluster for cluster in crashed.values() if cluster.has_temporary_records()]
     for cluster in crashed.values():
         cluster.remove_temporary_data()
         print(f"duolog: {cluster.crash_report()}", file=sys.stderr)
+    for cluster in emptied:
+        print(f"deleted the temporary records of {cluster.record}")
 
     for cluster in running:
         if cluster.folder not in crashed:
             print(f"stopped {cluster.record}")
-    if not running:
+    if not running and not emptied:
         print(selection.absence())
     return 0
 

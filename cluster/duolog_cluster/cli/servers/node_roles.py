@@ -27,6 +27,8 @@ _BROKERS_WAIT_S: Final = 600
 """Maximum time that a topic of the start waits for the brokers of its replicas."""
 _CREATE_TOPICS: Final = "KAFKA_CREATE_TOPICS"
 _POLICY_AT_END: Final = "[:=](compact|delete)$"
+_CONFIG_OPTION: Final = re.compile(r"\s+--config[=\s]\s*")
+"""wurstmeister's image gives the cleanup policy to a shell, so further settings can follow it."""
 _SPLIT_POLICY: Final = (
     "the comma has split a cleanup policy, so the previous topic gets only its first half: "
     f"separate the topics with semicolons, and set {_CREATE_TOPICS}_SEPARATOR=;"
@@ -130,8 +132,10 @@ def run_node(options: NodeOptions) -> int:
         from zkserver.config import ServerConfig
         from zkserver.requests.config import CoreConfig
 
+        from ...launch.data_check import require_whole_node
         from ...launch.node import Node, local_host
-        from ...launch.start_topics import create_topic_at
+        from ...launch.start_topics import provide_topic_at
+        from ...launch.topic_differences import TopicConflictError
         from ...launch.voters import roles_of
 
     given, flags, environ, texts, is_image, guesses, serve_beside, image_topics, _ = options
@@ -149,6 +153,8 @@ def run_node(options: NodeOptions) -> int:
     )
     node.prepare_directories()  # before the daemon starts, an OSError is a one-line message
     ClusterDescription(data=node.broker.data).check_directory(DataLayout.NODE)
+    if node.zk is not None and not node.zk[0].servers:
+        require_whole_node(node.broker.data, node.zk[0].data_directory)
     first = next(iter(listener_security(node.broker).values()))
     rule = (
         "topics can only be created at startup if the first listener is PLAINTEXT: create them "
@@ -167,7 +173,7 @@ def run_node(options: NodeOptions) -> int:
             is_split = text in ("compact", "delete") and re.search(_POLICY_AT_END, previous)
             require(not is_split, "topic", text, _SPLIT_POLICY)
             require(first.protocol == "PLAINTEXT", "topic", text, rule)
-            topics.append(topic_of(text))
+            topics.append(topic_of(_CONFIG_OPTION.sub(",", text)))
             origins[topics[-1].name] = {"variable": _CREATE_TOPICS}
         except ConfigError as error:
             reason = f"{_CREATE_TOPICS} contains {text!r}: {error.rule}"
@@ -178,11 +184,12 @@ def run_node(options: NodeOptions) -> int:
             wait_s = _BROKERS_WAIT_S if node.zk is None or node.zk[0].servers else 1
             for each in topics:
                 try:
-                    await create_topic_at(local_host(values["host"]), values["port"], each, wait_s)
+                    await provide_topic_at(local_host(values["host"]), values["port"], each, wait_s)
                 except Error as error:
                     if stop.is_set():
                         return
-                    if not is_image:
+                    is_refused = isinstance(error, TopicConflictError) and each.name not in origins
+                    if is_refused or not is_image:
                         raise
                     # As in wurstmeister's image, this does not end a broker that serves clients.
                     log = logs.logger(**origins.get(each.name, {}))

@@ -6,21 +6,16 @@ The commands run these checks, so they cost an idle cluster nothing. They never 
 from __future__ import annotations
 
 import os
-import shlex
 import socket
 import sys
 import zlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Final
 
 from duolog_protocol.addresses import parse_address
-from duolog_protocol.errors import Error
-from duolog_protocol.remedies import ManualPage
-from duolog_runtime.disk.files import RealFiles
 
 from ...launch.zk_members import MEMBERS_FILE
 from ..common.detached_state import ClusterRecord
@@ -32,44 +27,6 @@ GLANCE_SECONDS: Final = 0.5
 """The same for a cluster that `duolog status` only lists, and that must not delay its result."""
 _WITNESSES: Final = ("duolog_runtime.version", "msgpack")
 """Modules that stand for duolog and for its dependencies, which may be installed elsewhere."""
-BROKER_FOLDERS: Final = ("kbroker*", "broker-*")
-ZK_FOLDERS: Final = ("zkserver*", "zk-*")
-"""The folders of child processes, and those of a test cluster."""
-
-
-def files_in(data: str, folders: Iterable[str], name: str) -> list[Path]:
-    """Return the matching files in the folders of one kind of server."""
-    return [path for folder in folders for path in Path(data).glob(f"{folder}/{name}")]
-
-
-def require_whole_directory(data: str, *, is_temporary: bool) -> None:
-    """Raise Error if only the zkservers or only the brokers still have their data."""
-    brokers = files_in(data, BROKER_FOLDERS, "meta.properties")
-    zkservers = [path.parent for path in files_in(data, ZK_FOLDERS, "identity")]
-    removal = "run `duolog down`" if is_temporary else f"run `rm -r {shlex.quote(data)}`"
-    if brokers and not zkservers:
-        guide = ManualPage("operate/backup.md#rebuild-lost-metadata")
-        raise Error(
-            f"{data} has the brokers' records, but zkserver's data is gone. To start over, "
-            f"{removal}. To keep the records, start without -d, and see {guide}"
-        )
-    if not brokers and any(map(_lists_topics, zkservers)):
-        raise Error(
-            f"{data} still lists topics, but the brokers' records are gone. Put them back, or to "
-            f"start over, {removal}"
-        )
-
-
-def _lists_topics(directory: Path) -> bool:
-    """A first start can fail between the zkserver and the broker, which loses nothing."""
-    from kbroker.metadata.znodes import TOPICS
-    from zkserver.tools.read_only import read_state
-
-    try:
-        nodes = read_state(RealFiles(), str(directory)).tree.nodes
-    except Error, OSError:
-        return False  # its server reports that
-    return any(path.startswith(f"{TOPICS}/") for path in nodes)
 
 
 def pin_data(data: str, stack: AsyncExitStack) -> dict[str, int]:

@@ -95,6 +95,7 @@ class Isolated:
 
             suite = current_suite()
         self._path = self._host.call(CLUSTER, "start", [suite], self._arguments)
+        self._stopped._has_started = True
         if suite is not None:
             self._exports.enter_context(iam_environment.exported(self.get("_iam_variables")))
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ...ports import claim, free_ports
-from ..variables import address_variables
+from ..variables import address_variables, changes_for
 
 
 class SuiteAddresses:
@@ -42,9 +42,11 @@ class SuiteAddresses:
                 )
             self._variables[name] = value
         config.add_cleanup((patch := pytest.MonkeyPatch()).undo)
-        patch.delenv("DUOLOG_PROFILE", raising=False)  # it names another cluster
-        for name, value in self._variables.items():
-            patch.setenv(name, value)
+        for name, text in changes_for(self._variables).items():
+            if text is None:
+                patch.delenv(name, raising=False)
+            else:
+                patch.setenv(name, text)
         self.check()
 
     def check(self) -> None:

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
+from duolog_protocol.broker.min_isr import effective_min_isr
 from duolog_protocol.tuples import NamedTuple
 
 from ...metadata.metadata_image import NO_LEADER, NO_LOG, BrokerInfo, LogEnd, PartitionImage
@@ -105,7 +106,7 @@ def next_election(
     replica can lose some when its machine fails.
     """
     # The minimum is capped at the replication factor, not counting replicas still being added.
-    min_isr = min(min_isr, len(partition.replicas) - len(partition.adding_replicas))
+    min_isr = effective_min_isr(min_isr, partition.replicas_count)
 
     # ISR members that have kept their registration since they joined have lost nothing.
     # `_available` leaves out those that are stopping or cannot write, if it can spare them. The
@@ -330,7 +331,7 @@ def eligible_after(
     partition: PartitionImage, isr: tuple[int, ...], min_isr: int
 ) -> tuple[tuple[int, int], ...]:
     """Return the eligible leader replicas of a partition after its ISR has become `isr`."""
-    if len(isr) >= min(min_isr, len(partition.replicas) - len(partition.adding_replicas)):
+    if len(isr) >= effective_min_isr(min_isr, partition.replicas_count):
         return ()
     return tuple(
         [

@@ -19,6 +19,7 @@ from typing import Final
 
 from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.broker.cluster_messages import METADATA_TOPIC
+from duolog_protocol.broker.min_isr import effective_min_isr
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.tuples import NamedTuple
@@ -180,6 +181,7 @@ class ElectionRules(NamedTuple):
     loses_unsynced: bool = False
     """The topic has `durability=replicated`."""
     min_isr: int = 1
+    """The setting, which `effective_min_isr` applies to a partition."""
 
     def of(self, topic: TopicImage) -> ElectionRules:
         """Return the rules of a topic; this object has the defaults."""
@@ -395,7 +397,8 @@ def elections(
             # lowered, the high watermark can pass the eligible leader replicas (KIP-966), so they
             # must be cleared. After zkserver was restored from a backup, the leader epoch can be
             # behind that of a log, and must be raised.
-            has_lower_min_isr = partition.eligible and len(partition.isr) >= rules.min_isr
+            min_isr = effective_min_isr(rules.min_isr, partition.replicas_count)
+            has_lower_min_isr = partition.eligible and len(partition.isr) >= min_isr
             is_behind = (
                 brokers is not image.brokers
                 and _newest_epoch(partition, brokers) > partition.leader_epoch

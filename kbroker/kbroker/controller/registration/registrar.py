@@ -28,6 +28,7 @@ from duolog_runtime.logs import Logger
 
 from ...metadata import znodes
 from ...metadata.features import Features
+from ...metadata.membership import RESERVED_BROKER_MAX_ID
 from ...metadata.metadata_image import BrokerInfo, LinkReport
 from ..control_plane import LOST_METADATA_ADVICE
 from ..pure import planning as decide
@@ -320,7 +321,7 @@ class Registrar:
             self._log.warning("cluster_id_kept", cluster_id=cluster_id, ignored=wanted)
         if self._registration.broker_id == -1:
             stat = await self._zk.set(znodes.BROKER_SEQID, b"", -1)
-            broker_id = znodes.RESERVED_BROKER_MAX_ID + stat.version
+            broker_id = RESERVED_BROKER_MAX_ID + stat.version
             self._registration = self._registration._replace(broker_id=broker_id)
         await self._on_identity(self.broker_id, cluster_id)
 

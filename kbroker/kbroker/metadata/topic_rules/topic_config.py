@@ -14,6 +14,7 @@ from functools import cache, lru_cache
 from typing import Any, Final, cast
 
 from duolog_protocol.batches.compression import Codec
+from duolog_protocol.broker.min_isr import AUTOMATIC_MIN_ISR, MIN_ISR_SETTING, effective_min_isr
 from duolog_protocol.errors import ConfigError
 
 from ..setting_types import (
@@ -178,9 +179,10 @@ class TopicConfig:
         0, 0, kafka=LONG, broker="log.cleaner.min.compaction.lag.ms"
     )
     """Minimum time that a record remains uncompacted, in ms."""
-    min_insync_replicas: int = setting(1, 1, broker="min.insync.replicas")
+    min_insync_replicas: int = setting(AUTOMATIC_MIN_ISR, 1, broker=MIN_ISR_SETTING)
     """Minimum number of in-sync replicas required to accept a write with acks=all. As in Kafka, it
-    is capped at the partition's replication factor."""
+    is capped at the partition's replication factor. Unless it is set, it is 2 for a partition with
+    three or more replicas, and otherwise 1."""
     preallocate: bool = setting(False, broker="log.preallocate")
     """Reserve disk space when a segment is created. No effect: segments grow as records arrive."""
     remote_copy_lag_bytes: int = setting(-1, -1, kafka=LONG, problem=only(-1, "tiered storage"))
@@ -218,7 +220,8 @@ class TopicConfig:
     def __post_init__(self) -> None:
         for name, rule in RULES.items():
             value = getattr(self, _BY_NAME[name])
-            rule.check(name, value.value if isinstance(value, Enum) else value)
+            if (name, value) != (MIN_ISR_SETTING, AUTOMATIC_MIN_ISR):
+                rule.check(name, value.value if isinstance(value, Enum) else value)
 
     def check_consistency(self) -> None:
         """Raise ConfigError if two settings contradict each other.
@@ -284,6 +287,13 @@ class TopicConfig:
                 found.message_timestamp_before_max_ms, difference_ms
             ),
         )
+
+    def for_replicas(self, replicas_count: int) -> TopicConfig:
+        """Return these settings with an automatic `min.insync.replicas` replaced by its value."""
+        if self.min_insync_replicas != AUTOMATIC_MIN_ISR:
+            return self
+        min_isr = effective_min_isr(AUTOMATIC_MIN_ISR, replicas_count)
+        return replace(self, min_insync_replicas=min_isr)
 
     def as_texts(self) -> dict[str, str]:
         """Return all settings as text, by Kafka's names."""

@@ -308,8 +308,10 @@ class ConsumerFetches:
         self._last_id = 0
         replicas.notifier.listen(self)
 
-    def begin(self, request: FetchRequest, context: RequestContext[FetchResponse]) -> DelayedFetch:
-        """Return the operation that answers a fetch. Raises BrokerError for a wrong session.
+    def begin(
+        self, request: FetchRequest, context: RequestContext[FetchResponse], answer: Answer
+    ) -> DelayedFetch:
+        """Return the operation that calls `answer`. Raises BrokerError for a wrong session.
 
         A subscription remembers a connection's fetch offsets and the answers for its idle
         partitions, so that only changed (`due`) partitions are read. It also holds the fetch
@@ -345,7 +347,7 @@ class ConsumerFetches:
             request,
             self.replicas,
             self._cold_reads,
-            context.answer,
+            answer,
             subscription,
             context.attachments.get(BulkReader),
         )

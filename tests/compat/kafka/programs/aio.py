@@ -169,6 +169,12 @@ async def headers(broker: Broker) -> None:
 
 
 @scenario
+async def skipped_offsets(broker: Broker) -> None:
+    async with reading(broker, "skipped-offsets") as reader:
+        same(values(await receive(reader, 3)), [0, 1, 2], "records")
+
+
+@scenario
 async def tombstones(broker: Broker) -> None:
     topic = await new_topic(broker)
     sent = [(b"k", None), (None, b"v"), (b"", b"")]

@@ -182,6 +182,14 @@ def headers(broker: Broker) -> None:
 
 
 @scenario
+def skipped_offsets(broker: Broker) -> None:
+    reader = consumer(broker)
+    reader.assign([TopicPartition("skipped-offsets", 0, OFFSET_BEGINNING)])
+    same(values(receive(reader, 3)), [0, 1, 2], "records")
+    reader.close()
+
+
+@scenario
 def tombstones(broker: Broker) -> None:
     topic = new_topic(broker)
     sender = producer(broker)

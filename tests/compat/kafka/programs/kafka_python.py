@@ -172,6 +172,13 @@ def headers(broker: Broker) -> None:
 
 
 @scenario
+def skipped_offsets(broker: Broker) -> None:
+    reader = reading(broker, "skipped-offsets")
+    same(values(receive(reader, 3)), [0, 1, 2], "records")
+    reader.close()
+
+
+@scenario
 def tombstones(broker: Broker) -> None:
     topic = new_topic(broker)
     sent = [(b"k", None), (None, b"v"), (b"", b"")]

@@ -104,6 +104,12 @@ def headers(broker: Broker) -> None:
 
 
 @scenario
+def skipped_offsets(broker: Broker) -> None:
+    same(kcat(broker, "-C", "-t", "skipped-offsets", "-e", "-q"), "0\n1\n", "records to the end")
+    same(read(broker, "skipped-offsets", 3), [0, 1, 2], "records")
+
+
+@scenario
 def tombstones(broker: Broker) -> None:
     topic = new_topic(broker)
     kcat(broker, "-P", "-t", topic, "-Z", "-K:", text="k:\n:v\n")

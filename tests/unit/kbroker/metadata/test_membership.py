@@ -88,6 +88,15 @@ def test_an_empty_stopped_member_leaves_after_a_controller_that_kept_no_list(epo
     assert updated_members(stored, image, epoch) == MemberList(epoch, members_of(kept))
 
 
+@pytest.mark.parametrize(
+    ("old_id", "new_id", "port", "is_kept"),
+    [(1001, 1002, 1, False), (1001, 1002, 9, True), (7, 1002, 1, True), (1001, 7, 1, True)],
+)
+def test_a_generated_id_replaces_the_one_that_had_its_address(old_id, new_id, port, is_kept):
+    stored = MemberList(1, {old_id: ClusterMember(old_id, "h", port)})
+    assert (old_id in updated_members(stored, image_of([new_id]), 1).brokers) == is_kept
+
+
 def test_the_oldest_stopped_members_go_beyond_the_limit(monkeypatch):
     monkeypatch.setattr(membership, "MAX_STOPPED_MEMBERS", 2)
     stored = MemberList(1, members_of([1, 9, 8, 7]))

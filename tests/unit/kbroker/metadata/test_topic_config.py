@@ -31,7 +31,7 @@ def test_topic_settings_override_the_broker_defaults() -> None:
 
 
 def test_every_setting_can_be_converted_to_text_and_back() -> None:
-    config = TopicConfig(durability=Durability.REPLICATED, retention_bytes=7)
+    config = TopicConfig(durability=Durability.REPLICATED, retention_bytes=7).for_replicas(3)
     assert TopicConfig().with_overrides(config.as_texts()) == config
     assert documentation().keys() == config.as_texts().keys()
     assert all(documentation().values())

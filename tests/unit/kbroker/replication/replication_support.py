@@ -242,7 +242,8 @@ class Cluster:
 
     def __init__(self, directory: Path, count: int = 3, **configs: str) -> None:
         self.clock = ManualClock()
-        self.configs = {name.replace("_", "."): value for name, value in configs.items()}
+        self.configs = {"min.insync.replicas": "1"}
+        self.configs |= {name.replace("_", "."): value for name, value in configs.items()}
         self.changes: list[tuple[Node, Replica, IsrChange]] = []
         """The changes of the ISR that leaders want to write."""
         self._zxid = 0

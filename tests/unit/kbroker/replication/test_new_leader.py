@@ -9,6 +9,7 @@ import pytest
 
 from duolog_protocol.broker.broker_messages import FetchPartition
 from duolog_protocol.broker.offset_gaps import CEILING_STEP
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError
 from kbroker.metadata.metadata_image import PartitionImage
 
@@ -97,3 +98,16 @@ async def test_a_deposed_leaders_pending_disk_read_does_not_return_the_new_leade
     deposed.fetch(3)
     assert deposed.values == [b"new"]
     assert pending.read() == ()
+
+
+@pytest.mark.one_loop
+async def test_a_sole_replica_takes_a_batch_only_if_its_last_offset_is_below_the_ceiling(tmp_path):
+    world = ReplicaHost(tmp_path)
+    await world.lead(1)
+    world.replicas.get(KEY).ceiling = 3
+    assert world.produce(b"a").error_code == 0
+    assert world.produce(b"b", b"c", b"d").error_code == KafkaErrorCode.NOT_ENOUGH_REPLICAS
+    assert world.produce(b"b", b"c").error_code == 0
+    assert world.produce(b"d").error_code == KafkaErrorCode.NOT_ENOUGH_REPLICAS
+    assert world.replicas.get(KEY).log.log_end_offset == 3
+    world.kill()

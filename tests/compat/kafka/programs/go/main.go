@@ -31,6 +31,7 @@ var scenarios = []scenario{
 	{"idempotent-producer", func(ctx context.Context) { roundTrip(ctx, kgo.NoCompression()) }},
 	{"headers", headers},
 	{"tombstones", tombstones},
+	{"skipped-offsets", skippedOffsets},
 	{"assign", assign},
 	{"seek", seek},
 	{"offsets-for-times", offsetsForTimes},
@@ -176,6 +177,12 @@ func headers(ctx context.Context) {
 	reader := reading(topic, 0)
 	defer reader.Close()
 	same(receive(ctx, reader, 1)[0].Headers, sent, "headers")
+}
+
+func skippedOffsets(ctx context.Context) {
+	reader := reading("skipped-offsets", 0)
+	defer reader.Close()
+	same(values(receive(ctx, reader, 3)), numbers(0, 3), "records")
 }
 
 func tombstones(ctx context.Context) {

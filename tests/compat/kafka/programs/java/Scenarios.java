@@ -86,6 +86,7 @@ public final class Scenarios {
         () -> roundTrip(Map.of("enable.idempotence", true, "batch.size", 100)));
     all.put("headers", Scenarios::headers);
     all.put("tombstones", Scenarios::tombstones);
+    all.put("skipped-offsets", Scenarios::skippedOffsets);
     all.put("assign", Scenarios::assign);
     all.put("seek", Scenarios::seek);
     all.put("offsets-for-times", Scenarios::offsetsForTimes);
@@ -340,6 +341,12 @@ public final class Scenarios {
     }
     try (KafkaConsumer<String, String> reader = reading(topic, 0)) {
       same(List.of(receive(reader, 1).get(0).headers().toArray()), sent, "headers");
+    }
+  }
+
+  private static void skippedOffsets() throws Exception {
+    try (KafkaConsumer<String, String> reader = reading("skipped-offsets", 0)) {
+      same(values(receive(reader, 3)), List.of(0, 1, 2), "records");
     }
   }
 

@@ -197,6 +197,9 @@ const scenarios = {
     const text = bytes => (bytes === null ? null : bytes.toString())
     assert.deepStrictEqual(messages.map(({ key, value }) => ({ key: text(key), value: text(value) })), sent)
   },
+  'skipped-offsets': async () => {
+    assert.deepStrictEqual(values(await (await reading('skipped-offsets')).receive(3)), numbers(0, 3))
+  },
   seek: async () => {
     const topic = await newTopic()
     const sender = await producer()

@@ -26,6 +26,7 @@ var scenarios = []scenario{
 	{"idempotent-producer", func(context.Context) { roundTrip(idempotent) }},
 	{"headers", headers},
 	{"tombstones", tombstones},
+	{"skipped-offsets", skippedOffsets},
 	{"assign", assign},
 	{"seek", seek},
 	{"offsets-for-times", offsetsForTimes},
@@ -134,6 +135,13 @@ func headers(context.Context) {
 		found = append(found, *header)
 	}
 	same(found, sent.Headers, "headers")
+}
+
+func skippedOffsets(context.Context) {
+	// This version sends the same Fetch as kafka-go.
+	old := func(config *sarama.Config) { config.Version = sarama.V2_1_0_0 }
+	same(values(read("skipped-offsets", 0, sarama.OffsetOldest, 3, old)), numbers(0, 3), "records")
+	same(values(read("skipped-offsets", 0, sarama.OffsetOldest, 3)), numbers(0, 3), "records")
 }
 
 func tombstones(context.Context) {

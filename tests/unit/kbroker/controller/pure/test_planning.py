@@ -200,7 +200,7 @@ def test_a_deleted_topic_is_gone_from_the_image() -> None:
 
 
 def test_settings_refuse_what_their_documentation_excludes() -> None:
-    settings = TopicSettings()
+    settings = TopicSettings().for_replicas(1)
     assert replace(settings, retention_ms=5).retention_ms == 5
     assert settings.with_overrides(settings.as_texts()) == settings
 
