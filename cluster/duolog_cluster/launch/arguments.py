@@ -216,10 +216,10 @@ def topic_of(text: str) -> NewTopic:
     parts = re.fullmatch(_TOPIC, text)
     if parts is None:
         raise ConfigError("topic", text, f"must be {TOPIC_FORM}, such as orders:3")
-    settings = parts[4] or ""
-    if settings and "=" not in settings:
-        settings = f"cleanup.policy={settings}"
-    pairs = [each.partition("=") for each in re.split(r"[,:](?=[a-z][\w.]*=)", settings) if each]
+    settings = [each for each in re.split(r"[,:](?=[a-z][\w.]*=)", parts[4] or "") if each]
+    if settings and "=" not in settings[0]:
+        settings[0] = f"cleanup.policy={settings[0]}"
+    pairs = [setting.partition("=") for setting in settings]
     configs = {name: without_unit(name, value) for name, _, value in pairs} or None
     return NewTopic(parts[1], int(parts[2] or -1), int(parts[3] or -1), topic_configs=configs)
 

@@ -334,7 +334,8 @@ def test_both_roles_start_despite_mistaken_topics_and_are_healthy(tmp_path, monk
     listeners = f"PLAINTEXT://127.0.0.1:{port},C://127.0.0.1:{voter}"
     environ = node(tmp_path, 1, "broker,controller", listeners)
     environ["KAFKA_CONTROLLER_LISTENER_NAMES"] = "C"
-    environ["KAFKA_CREATE_TOPICS"] = '"a:1:1:compact,delete,b:0,c:2"'
+    topics = "a:1:1:compact,delete,b:0,c:2:1:compact --config=retention.ms=9"
+    environ["KAFKA_CREATE_TOPICS"] = f'"{topics}"'
     with in_background("duolog", "server", "--image", **environ) as server:
         server.stdout.readline()
         errors = capfd.readouterr().err
@@ -342,6 +343,9 @@ def test_both_roles_start_despite_mistaken_topics_and_are_healthy(tmp_path, monk
         assert "contains 'delete': the comma has split a cleanup policy" in errors
         assert kafka_tools.main(["kafka-topics", "--list", f"--broker-list=127.0.0.1:{port}"]) == 0
         assert capfd.readouterr().out.split() == ["a", "c"]
+        words = ["kafka-topics", "--describe", "--topic=c", f"--broker-list=127.0.0.1:{port}"]
+        assert kafka_tools.main(words) == 0
+        assert re.search("cleanup.policy=compact.*retention.ms=9", capfd.readouterr().out)
         line = "kafka-metadata-quorum describe --status"
         assert ask_controller(monkeypatch, environ, voter, line) == 0
         assert re.search("LeaderId: +1", capfd.readouterr().out)
