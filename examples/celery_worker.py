@@ -6,10 +6,9 @@ from celery import Celery
 
 from duolog import BlockingProducer, Error
 
-SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
 TOPIC = os.environ.get("ORDERS_TOPIC", "orders")
 app = Celery("shop")  # CELERY_BROKER_URL names the queue of its tasks
-producer = BlockingProducer(bootstrap_servers=SERVERS)
+producer = BlockingProducer()
 
 
 @app.task(name="order", acks_late=True, autoretry_for=(Error,), max_retries=None, retry_backoff=1)

@@ -9,9 +9,8 @@ from django.urls import path
 
 from duolog import BlockingProducer
 
-SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
 TOPIC = os.environ.get("ORDERS_TOPIC", "orders")
-producer = BlockingProducer(bootstrap_servers=SERVERS)
+producer = BlockingProducer()
 
 
 def order(request: HttpRequest) -> JsonResponse:

@@ -13,12 +13,10 @@ from urllib.parse import quote
 
 from duolog import CommitFailedError, Consumer, Producer
 
-SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
-
 
 async def ship(service: str) -> None:
     """Send the lines of standard input. Their key keeps them in one partition, and so in order."""
-    async with Producer(bootstrap_servers=SERVERS, compression_type="zstd") as producer:
+    async with Producer(compression_type="zstd") as producer:
         rest = b""
         while chunk := await asyncio.to_thread(os.read, 0, 65536):
             *lines, rest = (rest + chunk).split(b"\n")
@@ -32,7 +30,6 @@ async def collect(directory: str) -> None:
     """Append the lines to files. A crash before the commit repeats lines, and loses none."""
     async with Consumer(
         "logs",
-        bootstrap_servers=SERVERS,
         group_id="log-collectors",
         enable_auto_commit=False,
     ) as consumer:

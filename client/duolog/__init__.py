@@ -13,6 +13,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from duolog_runtime.version import VERSION as _VERSION
+
 from . import errors
 from .errors import *  # noqa: F403 - all exceptions, which `errors.__all__` lists
 
@@ -97,6 +99,8 @@ if TYPE_CHECKING:
         WatchStream as WatchStream,
         ZkClient as ZkClient,
     )
+
+__version__ = _VERSION
 
 _NAMES = {
     "duolog.access_values": "AclBinding AclFilter QuotaEntity",

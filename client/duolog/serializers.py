@@ -134,7 +134,7 @@ def discard(*results: object) -> None:
 
 
 def converted(convert: Any, data: Any, context: SerializationContext) -> Any:
-    """Apply a serializer or deserializer of either kind, or None."""
+    """Apply a serializer or deserializer of either kind, or None. A plain one never gets None."""
     if isinstance(convert, WithContext):
         return convert.function(data, context)
-    return data if convert is None else convert(data)
+    return data if convert is None or data is None else convert(data)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 from ..brokers.client_core import ClientCore
 from ..clock import Clock
+from ..default_addresses import DEFAULT_BROKERS
 from ..values import Health
 from . import configs, groups, partitions, security, shares, topics, transactions
 from .calls import AdminCalls
@@ -39,7 +40,7 @@ class Admin:
     def __init__(
         self,
         *,
-        bootstrap_servers: str | list[str] = "127.0.0.1:9092",
+        bootstrap_servers: str | list[str] = DEFAULT_BROKERS,
         client_id: str | None = "duolog-admin",
         request_timeout_ms: int = 30_000,
         retry_backoff_ms: int = 100,

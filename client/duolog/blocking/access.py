@@ -14,6 +14,7 @@ from ..brokers.problems import LOG
 from ..producer.batcher import NewRecord
 from ..serializers import discard
 from .exit_status import fail_at_exit
+from .thread_reader import THIS
 
 if TYPE_CHECKING:
     from ..arguments import Headers
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ..producer.producer import Producer, RecordFuture
     from ..producer.pure.accumulator import TopicQueues
     from ..producer.pure.producer_batch import Header
+    from ..producer.transactions import Transactions
 
 Outgoing = tuple[str, Any, Any, int | None, float | None, tuple["Header", ...]]
 """The topic, serialized value and key, partition, timestamp and headers of a record."""
@@ -91,12 +93,6 @@ class ConsumerAccess(ClientAccess):
         if self.source.hand_over.calls is not None:
             self.source.hand_over.calls.abandon(also_at_exit=True)
 
-    def has_uncommitted_records(self) -> bool:
-        """Return whether records in progress have held back an automatic commit."""
-        settings = self.parts.settings
-        is_committing = settings.enable_auto_commit and settings.group_id is not None
-        return is_committing and bool(self.taker.in_progress())
-
 
 class ProducerAccess(ClientAccess):
     """The parts of a `Producer`."""
@@ -106,6 +102,7 @@ class ProducerAccess(ClientAccess):
         self._producer = producer
         self.parts = producer._parts
         self.appender, self.unseen = self.parts.appender, self.parts.unseen
+        self.appender.threads = THIS
         self.partitioner = producer._partitioner
         self.serializers = producer._serializers
         self.has_serializer = producer._has_serializer
@@ -123,9 +120,13 @@ class ProducerAccess(ClientAccess):
         try:
             await self.parts.stop(None)
         finally:
-            if error := self.unseen.take(is_last=True):
+            if error := self.unseen.take_last():
                 LOG.error("the process will exit with status 1, because %s", error)
                 fail_at_exit()
+
+    def transactions(self) -> Transactions:
+        """Return the transactions. Raises IllegalOperationError without a `transactional_id`."""
+        return self._producer._running()
 
     def transaction(
         self, owner: Reader, consumer: Any, timeout: float | None
@@ -164,7 +165,7 @@ class ProducerAccess(ClientAccess):
         flush_count = parts.accumulator.flush_count
         queues = self.appender.topics.get(topic)
         record = NewRecord(
-            value, key, partition, timestamp_ms, headers, is_urgent, self.serializers
+            value, key, partition, timestamp_ms, headers, is_urgent, self.serializers, THIS.reader
         )
         record.flush_count = flush_count
         if queues is None or (partition is not None and partition >= len(queues.queues)):
@@ -190,10 +191,10 @@ class ProducerAccess(ClientAccess):
         return future
 
     async def send(
-        self, record: Outgoing, timeout: float | None, *, skip_linger: bool = False
+        self, thread: Reader, record: Outgoing, timeout: float | None, *, skip_linger: bool = False
     ) -> RecordFuture:
         """Add a record to a batch; this may wait for metadata and for memory."""
-        return await self._producer._send(*record, timeout, skip_linger=skip_linger)
+        return await self._producer._send(*record, timeout, skip_linger=skip_linger, thread=thread)
 
     async def queues_of(self, topic: str, timeout: float) -> TopicQueues:
         """Wait for the metadata of a topic, and return its partitions."""

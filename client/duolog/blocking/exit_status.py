@@ -17,6 +17,10 @@ class _FailingExit:
         self._ignoring_errors = suppress(Exception)
 
     def __del__(self) -> None:
+        self.exit()
+
+    def exit(self) -> None:
+        """End the process now, unless it is a child of the one that has failed."""
         if self._getpid() == self._pid:
             for stream in self._streams:
                 with self._ignoring_errors:
@@ -31,5 +35,15 @@ def fail_at_exit() -> None:
     functions and the buffers of open files. The interpreter clears `sys` after all other modules.
     """
     name = f"_duolog_failing_exit_{os.getpid()}"
-    if not hasattr(sys, name):
-        setattr(sys, name, _FailingExit())
+    if hasattr(sys, name):
+        return
+    failing = _FailingExit()
+    setattr(sys, name, failing)
+
+    # A forked child of `multiprocessing` frees nothing: its finalizers are its last steps.
+    if "multiprocessing.util" in sys.modules:
+        import multiprocessing.util
+
+        is_child = multiprocessing.parent_process() is not None
+        if is_child and multiprocessing.get_start_method(allow_none=True) != "spawn":
+            multiprocessing.util.Finalize(None, failing.exit, exitpriority=-sys.maxsize)

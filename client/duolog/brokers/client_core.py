@@ -12,6 +12,7 @@ from typing import Any, Final
 from duolog_protocol.apis import AnyApi
 
 from ..clock import Clock, SystemClock
+from ..default_addresses import or_variable
 from ..lifecycle import ClientLifecycle, Stage
 from .cluster_client import ClusterClient, TopicUser
 from .security import checked_security
@@ -58,8 +59,8 @@ class ClientCore(ClientLifecycle):
         """Check the connection options. Raises ConfigError."""
         super().__init__(name)
         assert options.keys() == set(CONNECTION_OPTIONS), sorted(options)
-        if isinstance(options["bootstrap_servers"], Iterator):
-            options["bootstrap_servers"] = list(options["bootstrap_servers"])
+        servers = or_variable(options["bootstrap_servers"], "DUOLOG_BOOTSTRAP_SERVERS")
+        options["bootstrap_servers"] = list(servers) if isinstance(servers, Iterator) else servers
         if options["client_id"] is None:
             options["client_id"] = f"duolog-{name.replace(' ', '-')}"
         self.options = options

@@ -16,13 +16,11 @@ from duolog_protocol.errors import (
     TransportError,
 )
 
-from ..arguments import ArgumentTypeError, SecondsError
 from ..delivery_errors import BufferFullError, DeliveryUnknownError, RecordExpiredError
 from ..errors import CommitFailedError, IllegalOperationError, TransactionAbortedError
 from ..executor import NoThreadError
 
 _COMPLAINTS: Final = (
-    ArgumentTypeError,
     AuthenticationFailedError,
     AuthFailedError,
     AuthorizationError,
@@ -32,7 +30,6 @@ _COMPLAINTS: Final = (
     IllegalOperationError,
     NoThreadError,
     ProducerFencedError,
-    SecondsError,
     TlsError,
 )
 _OUTAGES: Final = (
@@ -46,7 +43,7 @@ _OUTAGES: Final = (
 
 
 def is_complaint(error: BaseException) -> bool:
-    """Return whether a client has refused a call or a setting, so all records would fail alike."""
+    """Return whether a client cannot work at all, so all records would fail alike."""
     return _is_among(error, _COMPLAINTS)
 
 
@@ -58,4 +55,5 @@ def is_client_outage(error: BaseException) -> bool:
 def _is_among(error: BaseException, kinds: tuple[type[Exception], ...]) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return any(_is_among(part, kinds) for part in error.exceptions)
-    return isinstance(error, kinds)
+    is_for_no_record = getattr(error, "is_for_no_record", False)  # see `RecordSource.one`
+    return isinstance(error, kinds) and not is_for_no_record

@@ -25,7 +25,6 @@ from .assignment import Assignment, Origin
 from .hand_over import HandOver
 from .meter import Meter
 from .positions import Positions
-from .pure.fetch_positions import NO_LIMIT
 from .pure.fetch_sizes import max_result_bytes
 from .pure.subscription import Subscription
 from .readers import Reader
@@ -56,9 +55,7 @@ class ConsumerParts:
         self.taker = RecordTaker(
             settings.decoder, core.options["clock"], result_bytes, settings.group_id
         )
-        self.hand_over = HandOver(
-            self.taker, core.clock, warns_of_left_loops=settings.enable_auto_commit
-        )
+        self.hand_over = HandOver(self.taker, core.clock, warns_at_stop=settings.enable_auto_commit)
         self.source = RecordSource(self.assignment, self.taker, self.hand_over, core)
         self.selection = Selection(self.source, settings)
         self.positions = Positions(self.source, fetch, core.clock)
@@ -125,10 +122,10 @@ class ConsumerParts:
                 async with asyncio.timeout(limit):
                     await source.member.settled()
         if self.settings.fetch.reset_timestamp == LATEST_TIMESTAMP:  # so that it misses no record
-            await self.positions.wait_briefly(set(self.assignment.states), timeout or NO_LIMIT)
+            await self.positions.until_fixed(self.limit_ms(timeout))
 
-    async def stop(self, caller: Reader | None, is_normal: bool) -> None:
-        """Do the work of `Consumer.stop` for a reader. `is_normal` finishes its records."""
+    async def stop(self, caller: Reader | None) -> None:
+        """Do the work of `Consumer.stop` for a reader."""
         core, source, member, runner = self.core, self.source, self.source.member, self.runner
         if core.is_new or core.cluster.is_inherited:
             return
@@ -140,7 +137,7 @@ class ConsumerParts:
             if member.is_in_listener:  # the first stop waits for the caller
                 return
             if runner is None:
-                await self.hand_over.close(caller, is_normal=is_normal)
+                await self.hand_over.close(caller)
 
         async def leave() -> None:
             source.wake()
@@ -148,7 +145,7 @@ class ConsumerParts:
                 member.commits.on_stop()
             await source.until_handlers_end(None if runner is None else runner.ended)
             if member is not None and core.cluster.failure is None:
-                await self.hand_over.close(caller, is_normal=is_normal)
+                await self.hand_over.close(caller)
                 await member.close()
 
         await core.stop(leave, source.wake, caller=caller)

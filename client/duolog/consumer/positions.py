@@ -12,7 +12,7 @@ from duolog_protocol.broker.broker_messages import (
     LATEST_TIMESTAMP,
     ListOffsetsPartitionResponse,
 )
-from duolog_protocol.errors import Error
+from duolog_protocol.errors import Error, RequestTimeoutError
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Partitions, each_partition, entries, one_partition, plain, time_ms
@@ -28,7 +28,9 @@ from .record_source import RecordSource
 
 _Named = tuple[TopicPartition, ...] | None
 POSITIONS_SECONDS: Final = 2.0
-"""Maximum time for which `start` and `seek_to_beginning` wait for offsets."""
+"""Maximum time for which `seek_to_beginning` waits for offsets."""
+_POLL_SECONDS: Final = 0.05
+_START_REMEDY: Final = 'repeat `start`, or use auto_offset_reset="earliest"'
 
 
 class Positions:
@@ -90,7 +92,7 @@ class Positions:
         """Do the work of `Consumer.seek_to_beginning`."""
         wanted = await self._chosen(self._named(partitions), limit)
         self._reset(wanted, EARLIEST_TIMESTAMP)
-        await self.wait_briefly(wanted, limit)  # so that the last commit of a `stop` has them
+        await self._wait_briefly(wanted, limit)  # so that the last commit of a `stop` has them
 
     async def seek_to_end(self, partitions: tuple[Partitions, ...], limit: float) -> None:
         """Do the work of `Consumer.seek_to_end`."""
@@ -129,12 +131,49 @@ class Positions:
         self._source.wake()
         return {tp: stored[tp].offset if tp in stored else None for tp in wanted}
 
-    async def wait_briefly(self, partitions: Iterable[TopicPartition], limit: float) -> None:
+    async def _wait_briefly(self, partitions: Iterable[TopicPartition], limit: float) -> None:
         """Wait for positions if they come soon. A partition may not exist yet."""
         with suppress(Error, ValueError, TimeoutError):
             async with asyncio.timeout(min(limit, POSITIONS_SECONDS)):
                 for each in partitions:
                     await self.position(each, POSITIONS_SECONDS)
+
+    async def until_fixed(self, limit_ms: int) -> None:
+        """Wait until no partition could start at a later end of its log than today's.
+
+        Raises RequestTimeoutError. A missing topic is read from its start, and needs no wait.
+        """
+        source = self._source
+        subscription = self._assignment.subscription
+        if source.member is not None and source.is_rebalancing:
+            partitions = source.cluster.metadata.partitions_of(subscription.topics)
+            if not await source.member.commits.has_offsets(partitions, limit_ms):
+                raise RequestTimeoutError(
+                    f"the group has assigned no partitions within {limit_ms} ms, and has no "
+                    f"offsets for some of them: {_START_REMEDY}"
+                )
+            return
+
+        try:
+            async with asyncio.timeout(limit_ms / 1000):
+                if source.member is None and subscription:
+                    await source.until_assigned()
+                while self._unfixed():
+                    with suppress(TimeoutError):  # the news of a missing topic wakes nobody
+                        async with asyncio.timeout(_POLL_SECONDS):
+                            await source.wait()
+        except TimeoutError as cause:
+            names = ", ".join(self._unfixed()[:5]) or "the topics"
+            text = f"the end of {names} was not found within {limit_ms} ms: {_START_REMEDY}"
+            raise RequestTimeoutError(text) from cause
+
+    def _unfixed(self) -> list[str]:
+        names = []
+        for state in self._assignment.states.values():
+            may_seek_end = state.needs_committed or state.reset_timestamp == LATEST_TIMESTAMP
+            if state.position is None and state.error is None and may_seek_end:
+                names.append(f"{state.topic}-{state.partition}")
+        return names
 
     def has_pending_seek(self) -> bool:
         """Return whether a commit should wait. A listener's must not: it holds up the rebalance."""

@@ -1,14 +1,13 @@
 """The iterator of one `async for` over a `Consumer`.
 
-Python frees the iterator when the program leaves the loop, and so ends the weak reference that the
-loop's record has. That is the only notice of a `break` or of a caught exception.
+A step of a loop finishes the record of the step before. Another loop does not: the first one may
+have been left by an exception, which looks the same as a `break`.
 """
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Awaitable, Callable
-from typing import Any, Self
+from typing import Self
 
 from .record_taker import Call, RecordTaker
 
@@ -19,11 +18,11 @@ class RecordLoop[T]:
     def __init__(self, taker: RecordTaker, step: Callable[[Call], Awaitable[T]]) -> None:
         self._taker = taker
         self._step = step
-        self._ref: Any = weakref.ref(self)
+        self._token = object()
 
     def __aiter__(self) -> Self:
         return self
 
     def __anext__(self) -> Awaitable[T]:
         step = self._step  # Python has no quick way to call an attribute as if it were a method
-        return step(self._taker.call(self._ref))
+        return step(self._taker.call(self._token))

@@ -38,7 +38,8 @@ from ..brokers.settings import (
     one_of,
     short_text,
 )
-from ..clock import Clock, request_ms
+from ..clock import Clock, request_ms, within
+from ..default_addresses import DEFAULT_BROKERS
 from ..errors import IllegalOperationError, RecordDecodeError
 from ..values import Health
 from .pure.fetch_sizes import decoded_size, max_response_bytes, max_result_bytes
@@ -61,7 +62,6 @@ _REJOIN: Final = {
     KafkaErrorCode.FENCED_MEMBER_EPOCH,
     KafkaErrorCode.GROUP_ID_NOT_FOUND,
 }
-START_ATTEMPTS: Final = 5
 LEAVE_SECONDS: Final = 5.0
 
 
@@ -107,7 +107,7 @@ class ShareConsumer:
         self,
         *topics: Names,
         group_id: str,
-        bootstrap_servers: str | list[str] = "127.0.0.1:9092",
+        bootstrap_servers: str | list[str] = DEFAULT_BROKERS,
         client_id: str | None = "duolog-share-consumer",
         share_acknowledgement_mode: str = "implicit",
         share_acquire_mode: str = "batch_optimized",
@@ -208,13 +208,15 @@ class ShareConsumer:
             await cluster.until_topics(self._topics, timeout_ms)
             interval_ms = await self._heartbeat(timeout_ms)
             self._heartbeats = cluster.tasks.spawn("heartbeats", self._keep_member(interval_ms))
-            await self._open_sessions()
+            late = f"the start of the partitions was not found within {timeout_ms} ms"
+            async with within(timeout_ms / 1000, f"{late}: repeat `start`"):
+                await self._open_sessions()
 
         await self._core.connect(timeout, join=join, stop=self.stop)
 
     async def _open_sessions(self) -> None:
         """Fetch no records, which makes the leaders choose the start of a new group."""
-        for _ in range(START_ATTEMPTS):
+        while True:
             self._has_errors = False
             for node_id, partitions in self._by_leader().items():
                 self._fetch_from(node_id, partitions, FetchLimits(0, 0, 0, 0, 0, 0))
@@ -222,6 +224,7 @@ class ShareConsumer:
                 await self._wait()
             if not self._has_errors:
                 return
+            await asyncio.sleep(self._settings.retry_backoff_ms / 1000)
 
     async def stop(self) -> None:
         """Send the acknowledgements, release all other records, and leave the group. Idempotent.
@@ -379,6 +382,7 @@ class ShareConsumer:
         for topic_id, number in self._assigned:
             leader_id = metadata.leader_of(known.get(topic_id, ""), number)
             if leader_id < 0:
+                self._has_errors = True
                 self._cluster.request_refresh()
             else:
                 found.setdefault(leader_id, set()).add((topic_id, number))

@@ -43,6 +43,7 @@ class NewRecord:
         headers: Any,
         is_urgent: bool,
         serializers: Any,
+        task: Any,
     ) -> None:
         """Check the arguments of `send`. Raises TypeError and ValueError."""
         of_key, of_value = serializers
@@ -61,6 +62,8 @@ class NewRecord:
         self.partition: Any = partition
         self.timestamp_ms: Any = timestamp_ms
         self.headers = headers
+        self.task = task
+        """The task or thread that sends the record."""
         data_bytes = len(self.value or b"") + len(self.key or b"")
         data_bytes += headers_size(headers) if headers else 0
         self.size_bytes = ESTIMATED_RECORD_OVERHEAD_BYTES + data_bytes
@@ -138,9 +141,15 @@ class Batcher:
         if batch is None:
             batch = accumulator.new_batch(queue, record.bound_bytes, now_ms)
         is_late = self._appender.read_clock()
-        key, value = record.key, record.value
         future = self._appender.append(
-            queue, batch, record.size_bytes, record.timestamp_ms, key, value, record.headers
+            queue,
+            batch,
+            record.size_bytes,
+            record.timestamp_ms,
+            record.key,
+            record.value,
+            record.headers,
+            record.task,
         )
         if is_new:
             record.needs_wake = record.needs_wake or not accumulator.is_lingering
@@ -193,10 +202,11 @@ def _as_bytes(what: str, value: Any, serializer: Any) -> bytes | None:
         # copied, because the caller may change the buffer before the batch is encoded
         return bytes(value)
     if serializer is not None:
-        advice = "; call .encode() on its result" if isinstance(value, str) else ""
+        if isinstance(value, str):
+            return value.encode()
         kind = type(value).__name__
         raise ArgumentTypeError(
-            f"{what}_serializer returned {kind}, but must return bytes or None{advice}"
+            f"{what}_serializer returned {kind}, but must return bytes, text or None"
         )
     raise ArgumentTypeError(
         f"{what} must be bytes or None, got {type(value).__name__}; set {what}_serializer"

@@ -44,8 +44,15 @@ STALL_MS: Final = 2_000
 class ProducerParts:
     """The parts of one producer. Those that belong to an event loop exist from `start` on."""
 
-    def __init__(self, core: ClientCore, settings: ProducerSettings, partitioner: Any) -> None:
+    def __init__(
+        self,
+        core: ClientCore,
+        settings: ProducerSettings,
+        partitioner: Any,
+        serializers: tuple[Any, Any],
+    ) -> None:
         self.core, self.settings, self._partitioner = core, settings, partitioner
+        self._serializers = serializers
         self.appender = Appender(core.options["clock"])
         self.unseen = UnseenFailures()
         self.order = SendOrder()
@@ -78,6 +85,10 @@ class ProducerParts:
             apis, self._on_cluster_change, user=user, may_create_topics=True
         )
         self.appender.loop = asyncio.get_running_loop()
+        self.appender.parts = self
+        key_serializer, value_serializer = self._serializers
+        self.appender.has_key_serializer = key_serializer is not None
+        self.appender.has_value_serializer = value_serializer is not None
         self.transactions = None  # those of a start that has failed
 
         self.accumulator = Accumulator(
@@ -139,7 +150,9 @@ class ProducerParts:
             self.sender,
             transactional_id=transactional_id,
             transaction_timeout_ms=self.settings.transaction_timeout_ms,
+            on_begin=self.appender.on_transaction,
         )
+        self.appender.transactions = self.transactions
         self.sender.on_batch_failed = self.transactions.on_batch_failed
         default_ms = self.core.settings.request_timeout_ms
         await self.transactions.start(default_ms if timeout is None else round(timeout * 1000))
@@ -228,6 +241,17 @@ class ProducerParts:
         async with within(timeout, late):
             await self._until_serialized()
             await self._flushed()
+        if self.unseen.has_unraised:
+            await asyncio.sleep(0)  # the callbacks of futures that have just failed
+
+    def hurry(self) -> None:
+        """Send all batches without further linger. Any thread may call this."""
+        with suppress(RuntimeError):  # the loop is closed
+            self.appender.loop.call_soon_threadsafe(self._send_all)
+
+    def _send_all(self) -> None:
+        self.accumulator.make_all_due()
+        self.sender.wake()
 
     async def _until_serialized(self) -> None:
         """Wait for the calls of `send` that await a serializer."""

@@ -62,15 +62,6 @@ def _caller_on(loop: asyncio.AbstractEventLoop, handler: Handler) -> Callable[[i
     return call
 
 
-def pending_alarm() -> signal.Signals | None:
-    """Return SIGALRM if a timer that does not repeat will send it later."""
-    if sys.platform != "win32":
-        left_s, interval_s = signal.getitimer(signal.ITIMER_REAL)
-        if left_s and not interval_s:
-            return signal.SIGALRM
-    return None
-
-
 def end_at_broken_pipe() -> None:
     """End this process without a traceback when the reader of its output ends, as `head` does."""
     if sys.platform != "win32":

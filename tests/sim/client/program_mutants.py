@@ -24,14 +24,14 @@ _ALL: Final = (
         Edit(Commits, "release", "state.go_back(", "int("),
     ),
     mutant(
-        "exception_finishes_records",
-        "`stop` commits the records in progress also after an exception.",
-        Edit(HandOver, "close", "if is_normal and not", "if not"),
-    ),
-    mutant(
-        "failed_task_finishes_records",
-        "`stop` commits the records of a task that was cancelled or has failed.",
-        Edit(HandOver, "_finish_own", " and not each.has_failed()", ""),
+        "stop_finishes_records",
+        "`stop` commits the records in progress.",
+        Edit(
+            HandOver,
+            "close",
+            "self._is_closed = True",
+            "self._is_closed = [*map(self._taker.finish, receipts())] is not None",
+        ),
     ),
     mutant(
         "start_is_not_committed",
@@ -60,7 +60,7 @@ _OF_HANDLERS: Final = (
     mutant(
         "finished_records_stay_in_progress",
         "All records are handled, and none is committed.",
-        Edit(JobQueue, "_end", "queued.progress.on_finished(queued.span)", "pass"),
+        Edit(JobQueue, "_finish", "queued.progress.on_finished(queued.span)", "pass"),
     ),
     mutant(
         "finished_records_are_forgotten",
@@ -70,7 +70,7 @@ _OF_HANDLERS: Final = (
     mutant(
         "wrong_records_are_listed",
         "A commit lists the record after each finished one.",
-        Edit(JobQueue, "_end", "queued.record.offset", "queued.record.offset + 1"),
+        Edit(JobQueue, "_finish", "queued.record.offset", "queued.record.offset + 1"),
     ),
     mutant(
         "gate_stays_open",
@@ -81,7 +81,7 @@ _OF_HANDLERS: Final = (
         "split_forgets_the_keys",
         "After the split of a batch, the records of one key may run at the same time.",
         Edit(JobQueue, "_put_back", "not queued.has_predecessor", "True"),
-        Edit(JobQueue, "_end", "assert not queued.has_predecessor, queued.number", "pass"),
+        Edit(JobQueue, "_release_key", "assert not queued.has_predecessor, queued.number", "pass"),
     ),
     mutant(
         "rebalance_leaves_handlers_running",

@@ -1,7 +1,8 @@
 """Random histories of programs that read one topic in a group, as the guides show it.
 
 The programs have slow handlers, raise or catch exceptions, leave their loops, are cancelled at any
-await, and come and go. Other programs send records that fail, and drop the futures.
+await, and come and go. Other programs send records that fail, and drop the futures, or
+share a client among tasks (see `shared_clients`).
 
     NoSkip    each record is handled; with `latest`, each one from the first that a program got
     Committed in the end, the group has committed all records that it had to handle
@@ -36,6 +37,8 @@ from duolog_cluster.sim.cluster import SimMember
 from tests.sim.cluster.request_world import BROKER_SETTINGS, RECOVERY_SECONDS, RequestWorld
 from tests.sim.cluster.transaction_ledger import require
 from tests.sim.cluster.transaction_wire import Fate, Request
+
+from .shared_clients import PROGRAMS
 
 CLUSTER_SHARE: Final = 16
 """One of this many seeds has three brokers instead of one."""
@@ -75,6 +78,8 @@ class ProgramWorld(RequestWorld):
                 "group_consumer_session_timeout_ms": 2_000,
                 "group_consumer_min_session_timeout_ms": 2_000,
                 "offsets_topic_replication_factor": self._size,
+                "transaction_state_log_replication_factor": self._size,
+                "transaction_state_log_min_isr": 1,
             },
         )
         self._is_latest, self._is_manual = rng.random() < 0.4, rng.random() < 0.4
@@ -141,6 +146,9 @@ class ProgramWorld(RequestWorld):
         self._at_response, self._is_calm = None, True
         while self._running_faults:
             await self._running_faults.pop()
+        sharing = rng.choice(PROGRAMS)
+        self.note(sharing.__name__)
+        await sharing(self.cluster, rng)
         await self._add_program()
         began_ms = self.world.elapsed_ms
         while skipped := self._skipped():
@@ -249,7 +257,7 @@ class ProgramWorld(RequestWorld):
             await self._add_program()  # a supervisor starts it again
 
     def _choose_frame(self, rng: random.Random) -> Any:
-        return rng.choice([self._block, self._try_finally, self._background_task])
+        return rng.choice([self._block, self._try_finally, self._caught, self._background_task])
 
     def _choose_loop(self, rng: random.Random) -> Any:
         loops = [self._batches, self._batches, self._single_records, self._workers]
@@ -273,6 +281,17 @@ class ProgramWorld(RequestWorld):
             await consumer.start()
             try:
                 await work
+            finally:
+                await consumer.stop()
+
+    async def _caught(self, consumer: Consumer, work: Any, _rng: random.Random) -> None:
+        """The usual script, which catches Ctrl-C and then stops."""
+        with contextlib.closing(work):
+            await consumer.start()
+            try:
+                await work
+            except HandlerError:
+                self.note("caught before the stop")
             finally:
                 await consumer.stop()
 

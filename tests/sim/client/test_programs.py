@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.client.program_mutants import CALL_MUTANTS, HANDLER_MUTANTS, MUTANTS
+from tests.sim.client.shared_clients import PROGRAMS
 from tests.sim.mutants import find
 from tests.sim.runner import run_seeds
 
@@ -15,7 +16,8 @@ def test_programs_skip_no_record() -> None:
     failures, marks, _ = run_seeds("programs", range(32))
     assert not failures
     assert marks.keys() >= {"cancelled", "killed", "exception", "stopped beside the reader"}
-    assert marks.keys() >= {"break", "caught", "dropped futures"}
+    assert marks.keys() >= {"break", "caught", "dropped futures", "caught before the stop"}
+    assert marks.keys() >= {program.__name__ for program in PROGRAMS}
 
 
 @pytest.mark.long

@@ -91,7 +91,7 @@ async def test_the_stop_raises_for_the_kept_futures_that_nobody_has_seen(address
     with pytest.raises(InvalidRecordError, match="2 records have failed"):
         async with Producer(**address) as producer:
             seen, *_kept = [await producer.send("keyed", b"") for _ in range(3)]
-            await producer.flush()
+            await asyncio.wait([seen])
             assert isinstance(seen.exception(), InvalidRecordError)
     await producer.stop()
 
@@ -109,10 +109,11 @@ async def test_an_exception_gets_a_note_unless_it_means_success(address, ending)
 async def test_unseen_failures_take_bounded_memory(address):
     async with Producer(**address) as producer:
         for count in range(1, 51):
-            await producer.send("keyed", b"")
+            await asyncio.create_task(producer.send("keyed", b""))
             await producer._parts.flush(None)
             assert producer.metrics().records_failed == count
-        assert len(producer._parts.unseen._futures) <= 3
+        kept = producer._parts.unseen._unraised
+        assert len(kept) + sum(failures.batch_count for failures in kept.values()) <= 10
         with pytest.raises(InvalidRecordError, match="50 records"):
             await producer.flush()
 
@@ -195,7 +196,7 @@ async def test_leaving_a_loop_does_not_finish_its_record(address, caplog, way, o
                         await consumer.commit()
                     break
     assert await committed(address) == offset
-    assert ("call `commit` before `break`" in caplog.text) == (way != "commit")
+    assert ("or before `break`" in caplog.text) == (way != "commit")
 
 
 async def test_leaving_a_blocking_loop_does_not_finish_its_record(address):
@@ -279,8 +280,9 @@ async def test_the_offsets_of_a_blocking_transaction_finish_a_left_loop(address)
     assert await asyncio.to_thread(program) == 2
 
 
-async def test_a_bare_anext_is_finished_by_the_end_of_the_block(address):
+async def test_a_bare_anext_is_finished_by_the_next_one(address):
     async with Consumer("t", group_id="g", **address) as consumer:
+        await anext(consumer)
         await anext(consumer)
     assert await committed(address) == 1
 
@@ -306,6 +308,7 @@ async def test_unsubscribe_finishes_no_records(address, fails, offset):
             consumer.unsubscribe()
             if fails:
                 raise OSError
+            await consumer.commit()
     assert (await committed(address) or None) == offset
 
 
@@ -331,15 +334,12 @@ async def test_a_commit_stops_at_the_record_of_another_task(address):
 
 
 @pytest.mark.parametrize(
-    "wrap", [asyncio.shield, asyncio.create_task, lambda call: asyncio.wait_for(call, 10)]
+    "wrap", [asyncio.shield, asyncio.ensure_future, lambda call: asyncio.wait_for(call, 10)]
 )
-async def test_a_task_that_the_reader_awaits_commits_for_it(address, wrap):
-    async def save():
-        await consumer.commit()
-
+async def test_a_commit_belongs_to_its_caller_and_not_to_the_task_that_runs_it(address, wrap):
     async with Consumer("t", group_id="g", enable_auto_commit=False, **address) as consumer:
         await consumer.getone()
-        await wrap(save())
+        await wrap(consumer.commit())
         assert await consumer.committed(FIRST) == 1
 
 
@@ -432,8 +432,6 @@ async def test_a_transaction_does_not_commit_the_records_of_another_task(address
     ("call", "kind"),
     [
         (lambda producer: producer.begin_transaction(), IllegalOperationError),
-        (lambda producer: producer.send("out", "text"), TypeError),
-        (lambda producer: producer.send("out", timestamp_ms=1_700_000_000), ValueError),
         (lambda _: Producer().flush(), duolog.ConnectionClosedError),
     ],
 )

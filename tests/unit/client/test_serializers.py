@@ -4,7 +4,6 @@ import asyncio
 import bz2
 import gzip
 import itertools
-import json
 import socket
 from urllib.error import URLError
 
@@ -261,9 +260,9 @@ async def test_a_slow_serializer_holds_back_neither_a_stop_nor_earlier_records(s
 
 
 @simulated()
-async def test_the_error_for_text_says_whether_a_serializer_returned_it(scene) -> None:
-    producer = await scene.producer(value_serializer=json.dumps)
-    with pytest.raises(TypeError, match="value_serializer returned str"):
+async def test_the_error_for_a_wrong_type_says_whether_a_serializer_returned_it(scene) -> None:
+    producer = await scene.producer(value_serializer=len)
+    with pytest.raises(TypeError, match="value_serializer returned int"):
         await producer.send("t", {})
     producer = await scene.producer(value_serializer=str.encode)
     with pytest.raises(TypeError, match="got str; set key_serializer"):

@@ -10,15 +10,17 @@ import sys
 import pytest
 
 import duolog
+from duolog.blocking.producer_options import ProducerOptions
 from tests.harness import ROOT
 
 PROGRAM = """
 from typing import assert_type
-from duolog import Consumer, Stat, WithContext, ZkClient
+from duolog import Consumer, Producer, Stat, WithContext, ZkClient
 from duolog import BlockingConsumer, BlockingProducer, BlockingZkClient, ConsumerRecord
 
 def sized(data: bytes, context: object) -> int: return len(data)
 async def fetched(data: bytes, context: object) -> int: return len(data)
+def named(number: int) -> str: return str(number)
 def handle(record: ConsumerRecord[bytes, int]) -> None: ...
 def store(records: list[ConsumerRecord[bytes, int]]) -> None: ...
 
@@ -26,6 +28,9 @@ def blocking() -> None:
     assert_type(BlockingProducer(linger_ms=1).send("t").result().offset, int)
     assert_type(BlockingProducer().send_and_wait("t", b"").offset, int)
     BlockingProducer(linger="1")  # type: ignore[call-arg]
+    BlockingProducer(key_serializer=str.upper, value_serializer=named).send("t", 1, "key")
+    BlockingProducer(value_serializer=named).send("t", "1")  # type: ignore[arg-type]
+    BlockingProducer(value_serializer=named).send_and_wait("t", "1")  # type: ignore[arg-type]
     assert_type(next(BlockingConsumer(value_deserializer=WithContext(sized))).value, int | None)
     BlockingConsumer(value_deserializer=len).run(handle)
     BlockingConsumer(value_deserializer=len).run(store, batch_size=9, retry_forever=(OSError,))
@@ -33,6 +38,9 @@ def blocking() -> None:
     assert_type(BlockingZkClient("a").get_children("/"), list[str])
 
 async def main(zk: ZkClient) -> None:
+    async with Producer(key_serializer=named, value_serializer=lambda x: x["a"]) as producer:
+        await producer.send("t", {"a": b""}, 1)
+        await producer.send("t", None, "1")  # type: ignore[arg-type]
     assert_type((await Consumer().getone()).value, bytes | None)
     async with Consumer(key_deserializer=bytes.decode, value_deserializer=len) as consumer:
         async for record in consumer:
@@ -63,6 +71,14 @@ def test_the_examples_and_the_types_of_records_pass_mypy(tmp_path) -> None:
     command += ["--cache-dir", tmp_path / "cache"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
+
+
+def test_the_typed_settings_of_the_blocking_producer_are_those_of_the_producer() -> None:
+    expected = dict(duolog.Producer.__init__.__annotations__)
+    for name in ("key_serializer", "value_serializer", "return"):
+        del expected[name]
+    typed = ProducerOptions.__annotations__
+    assert {name: kind.__forward_arg__ for name, kind in typed.items()} == expected
 
 
 def test_no_public_method_returns_any() -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
+from ...brokers.pure.handler_sends import HandlerSends
 from .fetch_positions import PartitionPosition
 
 RECORD_BYTES: Final = 500
@@ -59,6 +60,8 @@ class Job:
         self.is_deserializing = False
         """The last attempt has not reached the handler."""
         self.is_cancelled = False
+        self.sends: HandlerSends | None = None
+        """The records that the last attempt has sent."""
         self.first_start = 0
         self.start = 0
         """The places of its first and its latest attempt in the order of all starts."""
@@ -91,6 +94,7 @@ class Backlog:
         self.pending_count = 0
         """Number of records that have not ended."""
         self.running_count = 0
+        """Number of records whose handlers run, or whose sends are not stored yet."""
         self.retrying_count = 0
         """Number of records between two attempts."""
         self.outage_count = 0

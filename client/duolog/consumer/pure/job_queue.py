@@ -3,17 +3,23 @@
 The oldest record starts first, unless an earlier one with the same ordering key has not ended. A
 batch may have several records of one key, in order. A batch that has used its attempts is *split*:
 its records return to the queue, and join only batches of half its size. A record is given up only
-if it has failed alone. Source: Confluent's Parallel Consumer.
+if it has failed alone.
+
+When a handler returns, the next record of its key may start. Its own record is finished only when
+its sends and those of all earlier jobs are stored, so that no record is repeated after a later one
+of its key was committed. Source: Confluent's Parallel Consumer.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from enum import Enum, auto
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.types import TopicPartition
 
+from ...brokers.pure.handler_sends import HANDLER_SENDS, HandlerSends
 from .backlog import Backlog, Job, QueuedRecord
 from .fetch_positions import PartitionPosition
 from .finished_offsets import FinishedOffsets
@@ -59,6 +65,8 @@ class JobQueue:
         self.backlogs: dict[TopicPartition, Backlog] = {}
         self.ready: list[Any] = []
         """A heap of the records that wait for no other record, each behind its number."""
+        self.unstored: deque[Job] = deque()
+        """The jobs that wait for sends, in the order in which their handlers have returned."""
         self.partition_count = 1
         self._size_bytes = 0
         """Size of all backlogs at the last `measure`, and of the records added since."""
@@ -247,10 +255,60 @@ class JobQueue:
 
     # ---- the end of an attempt -------------------------------------------------------------------
 
-    def on_succeeded(self, job: Job) -> None:
-        """Finish the records of a job whose handler has returned."""
+    def watch_sends(self, job: Job) -> None:
+        """Count what the current context sends from now on as part of a job's attempt."""
+        job.sends = HandlerSends()
+        HANDLER_SENDS.set(job.sends)
+
+    def ignore_sends(self, job: Job) -> None:
+        """Leave the sends of a failed attempt to the producers' `flush` and `stop`."""
+        if job.sends is not None:
+            job.sends.is_open = job.sends.is_watched = False
+
+    def on_succeeded(self, job: Job) -> bool:
+        """Record that a handler has returned. Returns whether `finish_stored` is due."""
         self.gate.on_succeeded(job)
-        self._end_job(job)
+        sends = job.sends
+        if sends is not None:
+            sends.is_open = False
+        if sends is None or not (sends.producers or self.unstored):
+            self._end_job(job)
+            return False
+
+        self.gate.on_stopped()
+        for queued in job.records:
+            self._release_key(queued)
+        self.unstored.append(job)
+        return len(self.unstored) == 1
+
+    def finish_stored(self, on_done: Any) -> Job | None:
+        """Finish the jobs whose sends are stored. Returns the next one if some of its sends failed.
+
+        The producer calls `on_done`, in its own thread, when this method has more to do.
+        """
+        while self.unstored:
+            job = self.unstored[0]
+            sends = job.sends
+            assert sends is not None
+            sends.on_done = on_done  # first, because that thread may end the last batch just now
+            if sends.remaining:
+                return None
+            if sends.has_failures:
+                return job
+
+            self.unstored.popleft()
+            sends.is_watched = False
+            for queued in job.records:
+                queued.backlog.running_count -= 1
+                self._finish(queued)
+        return None
+
+    def hurry_sends(self) -> None:
+        """End the linger of the sends for which the first job waits."""
+        sends = self.unstored[0].sends if self.unstored else None
+        if sends is not None and sends.remaining:
+            for producer in sends.producers:
+                producer.hurry()
 
     def on_failed(self, job: Job, is_outage: bool) -> Verdict:
         """Decide what follows an exception of the handler. An outage uses no attempt."""
@@ -326,21 +384,30 @@ class JobQueue:
         self._missing_count = 0
 
     def _end(self, queued: QueuedRecord) -> None:
-        """Finish a record, unless it was abandoned, and let the next one of its key start."""
+        self._release_key(queued)
+        self._finish(queued)
+
+    def _release_key(self, queued: QueuedRecord) -> None:
+        """Let the next record of a key start."""
         assert not queued.has_predecessor, queued.number
-        queued.progress.on_finished(queued.span)
-        backlog, successor = queued.backlog, queued.successor
-        if not queued.is_dropped and queued is not backlog.records[0]:
-            queued.finished.add(queued.record.offset)
-        queued.record = queued.successor = None
-        backlog.pending_count -= 1
-        backlog.size_bytes -= queued.size_bytes
+        successor = queued.successor
+        queued.successor = None
         if successor is not None:
             successor.has_predecessor = False
             if not successor.is_in_job:
                 self._make_ready(successor)
         elif queued.key is not None:
-            del backlog.last_of_key[queued.key]
+            del queued.backlog.last_of_key[queued.key]
+
+    def _finish(self, queued: QueuedRecord) -> None:
+        """Finish a record, unless it was abandoned."""
+        queued.progress.on_finished(queued.span)
+        backlog = queued.backlog
+        if not queued.is_dropped and queued is not backlog.records[0]:
+            queued.finished.add(queued.record.offset)
+        queued.record = None
+        backlog.pending_count -= 1
+        backlog.size_bytes -= queued.size_bytes
         while backlog.records and backlog.records[0].record is None:
             backlog.records.popleft()
 

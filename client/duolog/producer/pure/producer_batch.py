@@ -12,7 +12,10 @@ from typing import Any, Final
 
 from duolog_protocol.errors import Error
 
+from ...brokers.pure.handler_sends import HandlerSends
+
 NO_SEQUENCE: Final = -1
+NO_TASK: Final[Any] = object()
 
 ESTIMATED_RECORD_OVERHEAD_BYTES: Final = 12
 """Size of the lengths and deltas of a record of some hundred bytes. Because this is an estimate, a
@@ -48,6 +51,8 @@ class ProducerBatch:
     __slots__ = (
         "attempts",
         "base_sequence",
+        "caller_starts",
+        "callers",
         "deadline_ms",
         "done",
         "due",
@@ -57,6 +62,7 @@ class ProducerBatch:
         "handles",
         "in_flight",
         "last_error",
+        "last_task",
         "partition",
         "producer_epoch",
         "producer_id",
@@ -83,6 +89,12 @@ class ProducerBatch:
         """Each record as a `PendingRecord`. That annotation would make compiled code copy them."""
         self.handles: list[Any] = []
         """The future of each record; None if the program has dropped it. See also `append_run`."""
+        self.callers: list[Any] = []
+        """Who has sent each run of records: a task, a thread or a `HandlerSends`."""
+        self.caller_starts: list[int] = []
+        """The index of each run's first record."""
+        self.last_task: Any = NO_TASK
+        """A task whose next record continues the last run."""
         self.size_bytes = BATCH_HEADER_BYTES
         """Estimated size before compression."""
         self.encoded: bytes | None = None
@@ -104,12 +116,24 @@ class ProducerBatch:
         self.done = False
         self.due = False
         """The linger time is over, or a caller waits for the result."""
-        self.flushes: list[PendingFlush] = []
+        self.flushes: list[PendingFlush | HandlerSends] = []
 
     @property
     def record_count(self) -> int:
         """Number of records in the batch."""
         return len(self.records)
+
+    def handles_by_caller(self) -> list[tuple[Any, list[Any]]]:
+        """Return each run of `handles` with its caller. That of the first run may be None."""
+        runs: list[tuple[Any, list[Any]]] = []
+        caller: Any = None
+        start = 0
+        for next_caller, end in zip(self.callers, self.caller_starts, strict=False):
+            runs.append((caller, self.handles[start:end]))
+            caller = next_caller
+            start = end
+        runs.append((caller, self.handles[start:]))
+        return runs
 
     def number(self, producer_id: int, producer_epoch: int, base_sequence: int) -> None:
         """Assign the producer id, the epoch and the first sequence number."""
@@ -143,6 +167,8 @@ class ProducerBatch:
         part = ProducerBatch(self.topic, self.partition, self.deadline_ms, reserved_bytes)
         part.records = self.records[start:end]
         part.handles = self.handles[start:end]
+        part.callers = self.callers
+        part.caller_starts = [max(index - start, 0) for index in self.caller_starts]
         part.size_bytes = BATCH_HEADER_BYTES + sum(map(estimated_size, part.records))
         if self.base_sequence != NO_SEQUENCE:
             base_sequence = (self.base_sequence + start) & 0x7FFF_FFFF

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import functools
 import inspect
 import itertools
 import operator
@@ -198,7 +197,7 @@ def test_records_of_one_batch_are_finished_one_by_one(cluster, topic):
     assert committed(cluster, topic) == 20
     with member(cluster, topic) as consumer:
         assert [next(consumer).offset for _ in range(3)] == [20, 21, 22]
-    assert committed(cluster, topic) == 23
+    assert committed(cluster, topic) == 22
     with pytest.raises(duolog.ConnectionClosedError, match="was stopped"):
         list(consumer)
 
@@ -425,84 +424,7 @@ def test_a_stop_in_a_signal_handler_does_not_finish_the_interrupted_record(
     consumer = member(cluster, topic)
     consumer.getone()
     consumer.stop()
-    assert committed(cluster, topic) == 3
-
-
-class Stopper:
-    def __init__(self, stop):
-        self.stop = stop
-
-    def __call__(self, number, frame):
-        del number, frame
-        self.stop()
-
-
-@pytest.mark.parametrize("form", [lambda x: x, lambda x: x.__call__, functools.partial])
-@pytest.mark.parametrize(("action", "finished"), [("stop", 1), ("leave", 1), ("nothing", 2)])
-def test_only_a_stop_within_the_handler_repeats_a_record(
-    cluster, topic, interrupt, form, action, finished
-):
-    fill(cluster, topic, 3)
-    consumer = member(cluster, topic)
-    actions = {"stop": consumer.stop, "leave": lambda: consumer.__exit__(None, None, None)}
-    assert next(consumer) and next(consumer)
-    signal.signal(signal.SIGINT, form(Stopper(actions.get(action, list))))
-    signal.raise_signal(signal.SIGINT)
-    consumer.stop()
-    assert committed(cluster, topic) == finished
-
-
-@pytest.mark.parametrize("arguments", [(), (None, None)])
-def test_a_program_may_call_its_signal_handler_itself(cluster, topic, interrupt, arguments):
-    fill(cluster, topic, 3)
-    consumer = member(cluster, topic)
-    signal.signal(signal.SIGINT, shut_down := lambda *_: consumer.stop())
-    assert next(consumer) and next(consumer)
-    shut_down(*arguments)
     assert committed(cluster, topic) == 2
-
-
-def test_a_called_signal_handler_may_read_its_arguments(cluster, topic, interrupt):
-    def shut_down(number, frame):
-        return [(number, each.stop()) for each in [consumer]]
-
-    fill(cluster, topic, 3)
-    consumer = member(cluster, topic)
-    signal.signal(signal.SIGINT, shut_down)
-    assert next(consumer) and next(consumer)
-    shut_down(None, None)
-    assert committed(cluster, topic) == 2
-
-
-def test_a_reader_may_have_the_decorator_of_a_signal_handler(cluster, topic, interrupt):
-    def decorated(function):
-        def wrapper(*arguments):
-            return function(*arguments)
-
-        return wrapper
-
-    @decorated
-    def main():
-        with member(cluster, topic) as consumer:
-            consumer.getone()
-
-    fill(cluster, topic, 3)
-    signal.signal(signal.SIGINT, decorated(print))
-    main()
-    assert committed(cluster, topic) == 1
-
-
-def test_a_signal_handler_may_reuse_the_names_of_its_arguments(cluster, topic, interrupt):
-    def leave(*_):
-        for _ in range(2):
-            consumer.stop()
-
-    fill(cluster, topic, 3)
-    consumer = member(cluster, topic)
-    assert next(consumer) and next(consumer)
-    signal.signal(signal.SIGINT, leave)
-    signal.raise_signal(signal.SIGINT)
-    assert committed(cluster, topic) == 1
 
 
 def test_a_handler_that_the_stack_cannot_show_leaves_a_record_unfinished(cluster, topic, interrupt):

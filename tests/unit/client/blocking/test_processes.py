@@ -32,6 +32,7 @@ worker = multiprocessing.get_context("fork").Process(target=producer.send, args=
 worker.start()
 worker.join()
 print(bool(zk.exists("/" + topic)), consumer.getone().value.decode())
+consumer.commit()
 """
 
 
@@ -86,13 +87,12 @@ logging.basicConfig(level=logging.DEBUG, handlers=[Sending()])
 logging.info("a")
 logging.info("b")
 """,
-    "stop without a signal handler finishes the record": """
+    "a commit before the stop finishes the record": """
 producer.send_and_wait(topic, b"a")
 settings = dict(bootstrap_servers=servers, group_id=topic, auto_offset_reset="earliest")
-signal.signal(signal.SIGALRM, print)
-signal.alarm(200)
 consumer = duolog.BlockingConsumer(topic, **settings)
 consumer.getone()
+consumer.commit()
 consumer.stop()
 with duolog.BlockingConsumer(**settings) as consumer:
     assert consumer.committed(duolog.TopicPartition(topic, 0)) == 1

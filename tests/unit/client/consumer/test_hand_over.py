@@ -30,7 +30,7 @@ async def test_an_automatic_commit_ends_before_the_record_in_progress(scene) -> 
         await consumer.getone()
         await scene.world.sleep(6)
         assert await committed(scene) == {T0: 1}
-    assert await committed(scene) == {T0: 2}
+    assert await committed(scene) == {T0: 1}
 
 
 @simulated(**QUICK)
@@ -322,6 +322,7 @@ def test_each_reading_task_finishes_only_its_own_records(end, offset) -> None:
             first = asyncio.create_task(read(T0, end))
             await scene.world.sleep(1)
             await asyncio.create_task(read(TopicPartition("u", 0), "finishes"))
+            await consumer.getmany()  # which takes over from the tasks that have returned
         assert await committed(scene) == {T0: offset, TopicPartition("u", 0): 1}
         await asyncio.gather(first, return_exceptions=True)
 
@@ -344,6 +345,7 @@ def test_records_belong_to_the_task_that_has_called_wait_for(end, offset) -> Non
             await scene.world.sleep(1)
             if end == "is cancelled":
                 reading.cancel()
+            await consumer.commit()
         assert await committed(scene) == {T0: offset}
         await asyncio.gather(reading, return_exceptions=True)
 

@@ -64,7 +64,7 @@ async def test_a_task_for_each_record_repeats_the_one_that_has_failed(scene) -> 
     async with member(scene) as consumer:
         for _ in range(4):
             await asyncio.gather(one(), return_exceptions=True)
-    assert (offsets, await committed(scene)) == ([0, 1, 1, 2], {T0: 3})
+    assert (offsets, await committed(scene)) == ([0, 1, 1, 2], {T0: 2})
 
 
 @simulated(**QUICK)
@@ -75,7 +75,7 @@ async def test_calls_in_other_tasks_belong_to_their_caller(scene) -> None:
         await asyncio.gather(consumer.getone(), anext(consumer), consumer.getmany(max_records=1))
         await scene.world.sleep(6)
         assert await committed(scene) == {T0: 1}
-        await asyncio.shield(consumer.stop())
+        await asyncio.shield(consumer.commit())
     assert await committed(scene) == {T0: 4}
 
 
@@ -91,7 +91,7 @@ async def test_an_earlier_error_of_a_task_group_does_not_prevent_the_commit(scen
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(fail())
         await consumer.getone()
-    assert await committed(scene) == {T0: 2}
+    assert await committed(scene) == {T0: 1}
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
@@ -105,6 +105,7 @@ def test_a_program_that_loses_its_partition_in_each_batch_repeats_nothing(protoc
                 assert records[0].offset == first == (await committed(scene)).get(T0, 0)
                 await scene.world.sleep(6)
                 assert not consumer.assignment()
+            await consumer.getmany()
         assert await committed(scene) == {T0: 6}
 
     story()

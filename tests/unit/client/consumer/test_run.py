@@ -454,6 +454,7 @@ async def test_a_run_repeats_the_listed_records_after_a_loop_has_repeated_one(sc
         await scene.world.sleep(1)
     async with member(scene) as consumer:
         assert [(await consumer.getone()).offset for _ in range(2)] == [0, 1]
+        await consumer.commit()
     async with running(member(scene), handler := Handler(scene)):
         await scene.world.sleep(1)
     assert handler.finished == [2]
