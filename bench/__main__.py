@@ -25,6 +25,7 @@ from .kafka import (
     replication,
     shapes,
     stalls,
+    state,
     syncs,
 )
 from .sweep import cliffs
@@ -38,6 +39,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "zk_scale": zk_scale.main,
     "zk_outage": zk_outage.main,
     "python_clients": python_clients.main,
+    "state": state.main,
     "sweep": cliffs.main,
     "kafka_clients": kafka_clients.main,
     "shapes": shapes.main,

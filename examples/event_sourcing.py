@@ -6,22 +6,18 @@ python examples/event_sourcing.py balances                print the balances, an
 
 import asyncio
 import json
-import os
 import sys
-from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from duolog import Admin, Consumer, NewTopic, Producer, TopicAlreadyExistsError, TopicPartition
-from duolog.values import ConsumerRecord
+from duolog import Admin, NewTopic, Producer, Table, TopicAlreadyExistsError, read
 
-SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
 EVENTS = NewTopic("account-events", 1, topic_configs={"retention.ms": "-1"})
 SNAPSHOTS = NewTopic("account-snapshots", 1, topic_configs={"cleanup.policy": "compact"})
 
 
 async def create_topics() -> None:
     """Events stay forever. Compaction keeps the newest snapshot of each account."""
-    async with Admin(bootstrap_servers=SERVERS) as admin:
+    async with Admin() as admin:
         for topic in (EVENTS, SNAPSHOTS):
             with suppress(TopicAlreadyExistsError):
                 await admin.create_topics(topic)
@@ -30,33 +26,19 @@ async def create_topics() -> None:
 async def book(account: str, amount: int) -> None:
     """Append an event."""
     await create_topics()
-    async with Producer(bootstrap_servers=SERVERS) as producer:
+    async with Producer() as producer:
         await producer.send_and_wait(EVENTS.name, b"%d" % amount, account.encode())
-
-
-async def read(topic: NewTopic, start: int) -> AsyncIterator[ConsumerRecord]:
-    """Yield the committed records from an offset to the present end."""
-    partition = TopicPartition(topic.name, 0)
-    async with Consumer(bootstrap_servers=SERVERS) as consumer:
-        consumer.assign(partition)
-        consumer.seek(partition, start)
-        end = (await consumer.end_offsets(partition))[partition]
-        while await consumer.position(partition) < end:
-            for record in (await consumer.getmany(timeout_ms=100)).get(partition, ()):
-                yield record
 
 
 async def show_balances() -> None:
     """Load the snapshots, apply the events after them, and store the changed balances."""
     await create_topics()
     # The start of this producer aborts the unfinished snapshots of an earlier run.
-    async with Producer(bootstrap_servers=SERVERS, transactional_id="snapshots") as producer:
-        balances: dict[bytes, int] = {}
-        position = 0
-        async for record in read(SNAPSHOTS, 0):
-            snapshot = json.loads(record.value)
-            balances[record.key], position = snapshot["balance"], snapshot["position"]
-        events = [each async for each in read(EVENTS, position)]
+    async with Producer(transactional_id="snapshots") as producer:
+        async with Table(SNAPSHOTS.name, value_deserializer=json.loads) as snapshots:
+            balances = {account: snapshot["balance"] for account, snapshot in snapshots.items()}
+            position = max((snapshot["position"] for snapshot in snapshots.values()), default=0)
+        events = [event async for event in read(EVENTS.name) if event.offset >= position]
         for event in events:
             balances[event.key] = balances.get(event.key, 0) + int(event.value)
         # One transaction, so that a stored position holds for all accounts.

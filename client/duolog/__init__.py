@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from .blocking.admin import BlockingAdmin as BlockingAdmin
     from .blocking.consumer import BlockingConsumer as BlockingConsumer
     from .blocking.producer import BlockingProducer as BlockingProducer, Delivery as Delivery
+    from .blocking.reading import BlockingTable as BlockingTable, blocking_read as blocking_read
     from .blocking.zk import BlockingLock as BlockingLock, BlockingZkClient as BlockingZkClient
     from .client_config import read_client_config as read_client_config
     from .consumer.consumer import Consumer as Consumer
@@ -55,6 +56,11 @@ if TYPE_CHECKING:
     from .zk.pure.session import SessionState as SessionState
     from .zk.pure.watches import WatchedEvent as WatchedEvent
     from .producer.producer import Producer as Producer
+    from .processing.handling import SendFunction as SendFunction
+    from .processing.processor import Processor as Processor
+    from .processing.state import State as State
+    from .reading.read import read as read
+    from .reading.table import Table as Table
     from .recipes.barrier import Barrier as Barrier, DoubleBarrier as DoubleBarrier
     from .recipes.cache import (
         NodeData as NodeData,
@@ -110,6 +116,7 @@ _NAMES = {
     "duolog.blocking.admin": "BlockingAdmin",
     "duolog.blocking.consumer": "BlockingConsumer",
     "duolog.blocking.producer": "BlockingProducer Delivery",
+    "duolog.blocking.reading": "BlockingTable blocking_read",
     "duolog.blocking.zk": "BlockingLock BlockingZkClient",
     "duolog.client_config": "read_client_config",
     "duolog.consumer": "Consumer",
@@ -117,6 +124,11 @@ _NAMES = {
     "duolog.zk.pure.session": "SessionState",
     "duolog.zk.pure.watches": "WatchedEvent",
     "duolog.producer": "Producer",
+    "duolog.processing.handling": "SendFunction",
+    "duolog.processing.processor": "Processor",
+    "duolog.processing.state": "State",
+    "duolog.reading.read": "read",
+    "duolog.reading.table": "Table",
     "duolog.recipes.barrier": "Barrier DoubleBarrier",
     "duolog.recipes.cache": "NodeData TreeCache TreeEvent TreeEventType",
     "duolog.recipes.counter": "Counter",

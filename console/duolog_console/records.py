@@ -10,6 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from duolog import OffsetOutOfRangeError, TopicPartition
+from duolog.reading.ranges import TimeRange
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.plans import fingerprint_of
 from duolog_cluster.operations.records.scan import LEFTOVER_SECONDS, Query, Scan
@@ -51,6 +52,7 @@ async def view_of(call: Call, max_column_length: int) -> View:
         condition=condition,
         columns=columns,
         max_column_length=max_column_length,
+        times=TimeRange(since_ms=start_ms_of(call)),
     )
 
 
@@ -90,6 +92,7 @@ async def ranges_of(call: Call) -> Json:
         "ends": list(after.items()),
         "notes": notes,
         "missing": missing,
+        "topicId": topic.topic_id,
     }
 
 
@@ -160,7 +163,8 @@ async def _scan(call: Call) -> Any:
     found, unread = await Scan(call.brokers, selection, query).step(unread, call.leftovers, owner)
     asyncio.get_running_loop().call_later(LEFTOVER_SECONDS + 1, call.leftovers.trim)
     rows = await asyncio.to_thread(list, (_preview(each, selection.view) for each in found))
-    return {"rows": rows, "unread": rows_of(unread), "notes": list(selection.notes)}
+    step = {"rows": rows, "unread": rows_of(unread), "notes": list(selection.notes)}
+    return step | {"topicId": topic.topic_id}
 
 
 async def record_of(call: Call) -> Found:

@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 from duolog import NewTopic, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES, TIMEOUT_MS, Brokers
+from duolog.reading.ranges import find_ends
 from duolog.values import OffsetSpec
 from duolog_protocol import errors
 from duolog_protocol.batches.batch_headers import iter_headers, read_header
@@ -84,9 +85,8 @@ class Store:
             self._reset(topic.topic_id)
         if len(response.partitions) > 1:
             await _check_other_partitions(brokers, len(response.partitions), timeout_ms)
-        # Unlike a fetch, this waits until a new leader knows the high watermark (KIP-207).
-        known_end, latest = self._offset, {_PARTITION: OffsetSpec.LATEST}
-        end = (await brokers.list_offsets(latest, timeout=timeout_ms / 1000))[_PARTITION].offset
+        known_end = self._offset
+        end = (await find_ends(cluster, [_PARTITION], timeout_ms))[_PARTITION]
         if end < known_end:
             logging.warning("%s has lost the offsets from %d; reading it again", TOPIC, end)
             self._reset(self._topic_id)

@@ -18,6 +18,7 @@ from .broker.world import BrokerWorld
 from .client.call_world import CallWorld
 from .client.handler_world import HandlerWorld
 from .client.program_world import ProgramWorld
+from .client.state_world import StateWorld
 from .cluster.compaction_world import CompactionWorld
 from .cluster.disaster_world import DisasterWorld
 from .cluster.handover_world import HandoverWorld, PlannedWorld
@@ -63,6 +64,7 @@ ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "programs": ProgramWorld,
     "handlers": HandlerWorld,
     "calls": CallWorld,
+    "state": StateWorld,
 }
 """`make sim` runs them all. Those outside `WORLDS` have their own test files."""
 SHARES: Final = {
@@ -86,6 +88,7 @@ SHARES: Final = {
     "programs": 10,
     "handlers": 10,
     "calls": 5,
+    "state": 10,
 }
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5
@@ -110,6 +113,7 @@ WITH_JOURNALS: Final = (
     "programs",
     "handlers",
     "calls",
+    "state",
 )
 """Simulations that can print the events of a seed."""
 WITH_SCRIPTS: Final = {"ensemble", "served", "served-five", "listed"}

@@ -5,6 +5,7 @@ No other module of this folder reads a private attribute of an asyncio client; a
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from ..producer.pure.accumulator import TopicQueues
     from ..producer.pure.producer_batch import Header
     from ..producer.transactions import Transactions
+    from ..reading.table import Table
 
 Outgoing = tuple[str, Any, Any, int | None, float | None, tuple["Header", ...]]
 """The topic, serialized value and key, partition, timestamp and headers of a record."""
@@ -92,6 +94,14 @@ class ConsumerAccess(ClientAccess):
     def on_stop_interrupted(self) -> None:
         if self.source.hand_over.calls is not None:
             self.source.hand_over.calls.abandon(also_at_exit=True)
+
+
+class TableAccess(ClientAccess):
+    """A `Table`, whose deserializers must run outside the client thread."""
+
+    def __init__(self, table: Table[Any, Any]) -> None:
+        super().__init__(table)
+        table._run = asyncio.to_thread
 
 
 class ProducerAccess(ClientAccess):

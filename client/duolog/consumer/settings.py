@@ -76,16 +76,30 @@ class ConsumerSettings:
             client_rack=client_rack or "",
         )
 
-        if inspect.iscoroutinefunction(on_deserializer_error):
-            raise ConfigError("on_deserializer_error", on_deserializer_error, "must not be async")
+        decoder = checked_decoder(key_deserializer, value_deserializer, on_deserializer_error)
         self.counts = RunCounts()
         if on_deserializer_error is not None:
             on_deserializer_error = partial(self.counts.skip, on_deserializer_error)
-        self.decoder = Decoder(
-            cls=ConsumerRecord,
+        self.decoder = decoder._replace(
             check_crc=true_or_false("check_crcs", check_crcs),
             read_committed=isolation_level == "read_committed",
-            finish=deserializing(key_deserializer, value_deserializer),
             on_error=on_deserializer_error,
-            is_async=is_awaited(key_deserializer) or is_awaited(value_deserializer),
         )
+
+
+def checked_decoder(
+    of_key: Deserializer,
+    of_value: Deserializer,
+    on_error: Callable[[RecordDecodeError], None] | None,
+) -> Decoder:
+    """Return the decoder of committed records for these functions. Raises ConfigError."""
+    if inspect.iscoroutinefunction(on_error):
+        raise ConfigError("on_deserializer_error", on_error, "must not be async")
+    return Decoder(
+        cls=ConsumerRecord,
+        check_crc=True,
+        read_committed=True,
+        finish=deserializing(of_key, of_value),
+        on_error=on_error,
+        is_async=is_awaited(of_key) or is_awaited(of_value),
+    )

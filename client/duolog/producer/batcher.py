@@ -47,8 +47,8 @@ class NewRecord:
     ) -> None:
         """Check the arguments of `send`. Raises TypeError and ValueError."""
         of_key, of_value = serializers
-        self.value = _as_bytes("value", value, of_value)
-        self.key = _as_bytes("key", key, of_key)
+        self.value = as_bytes("value", value, of_value)
+        self.key = as_bytes("key", key, of_key)
         if timestamp_ms is not None:
             timestamp_ms = time_ms("timestamp_ms", timestamp_ms)
             if abs(timestamp_ms) >= TIMESTAMP_END:
@@ -195,7 +195,8 @@ class Batcher:
         return queue
 
 
-def _as_bytes(what: str, value: Any, serializer: Any) -> bytes | None:
+def as_bytes(what: str, value: Any, serializer: Any) -> bytes | None:
+    """Return a key or a value as bytes. `serializer` has made it, or is None. Raises TypeError."""
     if value is None or type(value) is bytes:
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):

@@ -6,11 +6,16 @@ import os
 import sys
 
 from duolog import ZkClient
-from tests.harness.documents import programs_of
+from tests.harness import ROOT
+from tests.harness.documents import blocks
 
 
 async def main(page, name):
-    (example,) = [each[name] for each in programs_of(f"docs/python/{page}.md") if name in each]
+    programs = blocks((ROOT / f"docs/python/{page}.md").read_text(), "python")
+    (program,) = [each for each in programs if f"def {name}(" in each]
+    names = {"__name__": "example"}
+    exec(program, names)
+    example = names[name]
     known = {
         "bootstrap_servers": os.environ.get("KAFKA_BOOTSTRAP_SERVERS"),
         "zookeeper": os.environ["EXAMPLE_ZOOKEEPER"],

@@ -29,8 +29,8 @@ class Example:
         self._cluster, self._output = cluster, folder / "output"
         self._output.touch()
 
-    async def start(self, page, name, seed):
-        self._cluster.set_chaos(seed, kinds=sorted(KINDS.keys() - LOSING))
+    async def start(self, page, name, seed, without=frozenset()):
+        self._cluster.set_chaos(seed, kinds=sorted(KINDS.keys() - LOSING - without))
         module = "tests.integration.documents.python_example"
         await self._cluster.start_worker(
             [sys.executable, "-m", module, page, name, self._output],
@@ -62,7 +62,7 @@ class Example:
 @pytest.fixture
 async def cluster():
     few = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
-    topics = {"orders": 2, "credits": 1, "debits": 1, "messages": 1}
+    topics = {"orders": 2, "credits": 1, "debits": 1, "messages": 1, "totals": 1}
     async with Cluster(brokers=3, topics=topics, broker_settings=few) as running:
         yield running
 
@@ -96,7 +96,7 @@ async def values(cluster, topic):
 @SEEDS
 @pytest.mark.parametrize(
     ("name", "word"),
-    [("bill", "billed"), ("ship", "shipped"), ("audit", "audited"), ("count", "counted")],
+    [("bill", "billed"), ("ship", "shipped"), ("audit", "audited")],
 )
 async def test_a_group_handles_each_record_at_least_once(cluster, example, name, word, seed):
     await example.start("consumer-groups", name, seed)
@@ -112,12 +112,25 @@ async def test_a_group_handles_each_record_at_least_once(cluster, example, name,
 
 
 @SEEDS
-async def test_a_consumer_without_a_group_reads_the_end(cluster, example, seed):
+async def test_a_range_has_the_last_records(cluster, example, seed):
     for each in range(12):
         await cluster.produce("orders", str(each), partition=0)
-    await example.start("consumer-groups", "show_recent", seed)
+    await example.start("state", "show_recent", seed)
     await example.prints("ended")
     assert example.lines[-11:-1] == [f"recent b'{each}'" for each in range(2, 12)]
+
+
+@SEEDS
+async def test_a_processor_counts_each_record_exactly_once(cluster, example, seed):
+    await example.start(
+        "state", "keep_totals", seed, without={"null-key", "tombstone", "empty-value"}
+    )
+    for wave in range(3):
+        for _ in range(3):
+            await cluster.produce("orders", '{"amount": 1}', key="anna")
+        count = len(await cluster.records("orders"))  # with the duplicates of chaos
+        outputs = await cluster.records("totals", count, timeout=LIMIT_S)
+        assert [int(each.value) for each in outputs] == list(range(1, count + 1)), wave
 
 
 @SEEDS

@@ -3,10 +3,10 @@
 import pytest
 
 from duolog import ConfigError
+from duolog.reading.ranges import TimeRange
 from duolog_cluster.cli.records.committed_records import parse_ranges
 from duolog_cluster.operations.records.merging import merged_by_time
 from duolog_cluster.operations.records.receipts import Receipts
-from duolog_cluster.operations.records.selection import TimeRange
 from duolog_cluster.operations.records.windows import Unread
 from duolog_protocol.batches.record_decoding import Record
 

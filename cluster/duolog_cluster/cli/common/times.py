@@ -17,10 +17,12 @@ from .notices import say
 
 TIME_HELP: Final = (
     "TIME is a date such as 2026-01-31T08:00:00 (UTC unless it has an offset such as +01:00), a "
-    "Unix timestamp in seconds or ms, 'now', or an age such as 30m"
+    "Unix timestamp in seconds or ms, 'now', 'today', 'yesterday', or an age such as 30m"
 )
 DOUBTFUL_MS: Final = 10**11
 """March 1973. A smaller number is probably a date in another form."""
+_DAYS_AGO: Final = {"today": 0, "yesterday": 1}
+_DAY_MS: Final = 86_400_000
 _MONTH_TO_HOUR: Final = r"(0[1-9]|1[0-2])(0[1-9]|[12][0-9]|3[01])([01][0-9]|2[0-3])"
 _DATE_AND_HOUR: Final = rf"20[0-9]{{2}}{_MONTH_TO_HOUR}"
 _SHORT_YEAR: Final = rf"(2[4-9]|3[0-9]){_MONTH_TO_HOUR}([0-5][0-9]){{1,2}}"
@@ -43,6 +45,10 @@ def seconds(text: str) -> float:
 def time_ms(option: str, text: str) -> int:
     """Parse a time, as TIME_HELP describes it, to ms since 1970. Raises ConfigError."""
     text = text.strip().removeprefix("@")
+    if (day_count := _DAYS_AGO.get(text.lower())) is not None:
+        midnight_ms = (ago_ms(0) // _DAY_MS - day_count) * _DAY_MS
+        say(f"{option} {text} is interpreted as {time_text(midnight_ms)}")
+        return midnight_ms
     age_ms = 0 if text.lower() == "now" else duration_ms_or_none(text.removeprefix("-"))
     if age_ms is not None:
         return ago_ms(age_ms)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from duolog.reading.ranges import ALL_TIMES, TimeRange
 from duolog_registry.serde import Serde
 from duolog_runtime.settings.problems import UsageError
 
 from ...extras import require_filter
-from ...operations.records.selection import ALL_TIMES, Selection, TimeRange, View
+from ...operations.records.selection import Selection, View
 from ..common.times import time_ms
 
 
@@ -23,10 +24,10 @@ def add_search(to: argparse.ArgumentParser) -> None:
     to.add_argument("--filter", default="", metavar="EXPRESSION", help=text)
 
 
-def time_range_of(since: str | None, until: str | None) -> TimeRange:
-    """Parse --since and --until. Raises ConfigError."""
+def time_range_of(since: str | None, until: str | None, option: str = "--since") -> TimeRange:
+    """Parse --since, or another `option` for it, and --until. Raises ConfigError."""
     times = TimeRange(
-        None if since is None else time_ms("--since", since),
+        None if since is None else time_ms(option, since),
         None if until is None else time_ms("--until", until),
     )
     if (

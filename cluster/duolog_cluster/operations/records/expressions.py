@@ -66,6 +66,28 @@ def _first_names(node: Any) -> Iterator[str]:
             yield from _first_names(child)
 
 
+class _Interpreter(visitor.TreeInterpreter):  # type: ignore[misc]
+    """Evaluates an expression, or one side of `||`, to null if a type is wrong."""
+
+    has_wrong_types = False
+
+    def result(self, tree: Any, document: Any) -> Any:
+        try:
+            return self.visit(tree, document)
+        except _WRONG_TYPE:
+            self.has_wrong_types = True
+            return None
+
+    def visit_or_expression(self, node: Any, document: Any) -> Any:
+        left, right = node["children"]
+        outcome = self.result(left, document)
+        return outcome if _is_true(outcome) else self.result(right, document)
+
+
+def _is_true(outcome: Any) -> bool:
+    return bool(outcome) or type(outcome) in (int, float)  # in JMESPath, 0 is true
+
+
 def evaluate(
     condition: str, columns: Sequence[str], fields: Mapping[str, Any], max_length: int
 ) -> tuple[tuple[list[int], list[Row]], bool]:
@@ -76,28 +98,20 @@ def evaluate(
     """
     test = jmespath.compile(condition or "`true`").parsed
     trees = [jmespath.compile(each).parsed for each in columns]
-    has_wrong_types = False
-    visit = visitor.TreeInterpreter().visit  # `search` would build one for each record
-
-    def result(tree: Any, document: Any) -> Any:
-        nonlocal has_wrong_types
-        try:
-            return visit(tree, document)
-        except _WRONG_TYPE:
-            has_wrong_types = True
-            return None
+    interpreter = _Interpreter()  # `search` would build one for each record
+    result = interpreter.result
 
     places: list[int] = []
     rows: list[Row] = []
     parsed = [zip(repeat(name), _parsed_field(name, column)) for name, column in fields.items()]
     for at, document in enumerate(map(dict, zip(*parsed, strict=True))):
         outcome = result(test, document)
-        if outcome or type(outcome) in (int, float):  # in JMESPath, 0 is true
+        if _is_true(outcome):
             cells = [result(tree, document) for tree in trees]
             numeric = [n for n, cell in enumerate(cells) if type(cell) in (int, float)]
             places.append(at)
             rows.append(([_text(cell, max_length) for cell in cells], numeric))
-    return (places, rows), has_wrong_types
+    return (places, rows), interpreter.has_wrong_types
 
 
 def _parsed_field(name: str, column: Any) -> Iterable[Any]:

@@ -10,17 +10,15 @@ Source: MirrorMaker 2, which also keeps its positions in a topic (KIP-382, KIP-6
 from __future__ import annotations
 
 import zlib
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
 from duolog import Error, NewTopic, TopicPartition
-from duolog.admin.batches import Brokers
-from duolog.values import OffsetSpec
-from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
-from duolog_protocol.batches.markers import decode_marker
-from duolog_protocol.batches.record_decoding import Record, decode_records
+from duolog.admin.batches import TIMEOUT_MS, Brokers
+from duolog.reading.ranges import find_ranges
+from duolog_protocol.batches.batch_headers import CorruptBatchError
+from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.errors import (
     InvalidReplicationFactorError,
     TopicAlreadyExistsError,
@@ -28,7 +26,7 @@ from duolog_protocol.errors import (
 )
 
 from ..own_state import RECEIPTS_TOPIC
-from ..resets import offsets_at
+from .committed_reader import CommittedReader
 from .dead_letters import DIGEST_BYTES, FailedRecord
 
 TRANSACTIONAL_ID_PREFIX: Final = "duolog-copy-"
@@ -220,29 +218,15 @@ async def read_receipts(admin: Brokers, source_id: str) -> Receipts:
     receipts = Receipts(source_id)
     if not await _has_topic(admin):
         return receipts
-    position = (await offsets_at(admin, [_PARTITION], OffsetSpec.EARLIEST))[_PARTITION]
-    end = (await offsets_at(admin, [_PARTITION], OffsetSpec.LATEST))[_PARTITION]
+    (offsets,) = (await find_ranges(admin.cluster, [_PARTITION], None, TIMEOUT_MS)).values()
 
-    # With `read_committed`, the open transaction of another copy that was killed would hide all
-    # later receipts until it times out. So we match records with their markers ourselves.
-    open_records: defaultdict[int, list[Record]] = defaultdict(list)
-    while position < end:
-        fetched = await admin.fetch({_PARTITION: position}, partition_bytes=_FETCH_BYTES)
-        data, start = bytes(fetched[_PARTITION].records), position
+    # Another copy that was killed may have left its transaction open.
+    reader = CommittedReader(_PARTITION)
+    while not reader.has_read(offsets):
         try:
-            for at, header in iter_headers(data):
-                if not header.is_control:
-                    open_records[header.producer_id] += decode_records(data, at)
-                marker = decode_marker(data, at, header)
-                if marker or not header.is_transactional:
-                    records = open_records.pop(header.producer_id, [])
-                    for record in records if marker is None or marker.is_committed else ():
-                        receipts.replay(record.key, record.value)
-                position = header.next_offset
+            for record in await reader.read_on(admin, offsets):
+                receipts.replay(record.key, record.value)
         except (CorruptBatchError, ValueError, zlib.error) as error:
-            raise Error(
-                f"cannot read the receipt near offset {position} of {RECEIPTS_TOPIC}: {error}"
-            ) from error
-        if position == start and fetched[_PARTITION].high_watermark >= end:
-            break  # compaction has removed the rest
+            where = f"near offset {reader.position} of {RECEIPTS_TOPIC}"
+            raise Error(f"cannot read the receipt {where}: {error}") from error
     return receipts

@@ -21,8 +21,8 @@ from collections.abc import AsyncGenerator, Hashable, Sequence
 from typing import Final, NamedTuple
 
 from duolog import TopicPartition
-from duolog.admin.batches import Brokers
-from duolog.arguments import exact_ms
+from duolog.admin.batches import TIMEOUT_MS, Brokers
+from duolog.reading.ranges import find_starts
 from duolog.values import OffsetSpec
 from duolog_protocol.batches.record_decoding import Record
 
@@ -347,11 +347,10 @@ class Scan:
             each.span = _FIRST_SEARCH_SPAN if self._selection.is_selective else page_span
         if query.start_ms is not None and new:
             by_name = {TopicPartition(query.topic, each.partition): each for each in new}
-            found = await self._brokers.list_offsets(
-                dict.fromkeys(by_name, exact_ms(query.start_ms))
-            )
-            for tp, each in by_name.items():
-                each.start = found[tp].offset if found[tp].offset >= 0 else each.end
+            ends = {tp: unread.end for tp, unread in by_name.items()}
+            starts = await find_starts(self._brokers.cluster, ends, query.start_ms, TIMEOUT_MS)
+            for tp, unread in by_name.items():
+                unread.start = starts[tp]
 
     async def _window(self, unread: Unread, max_bytes: int) -> Window:
         """Read records at the near end of `unread`, and adapt its span to their density."""

@@ -12,6 +12,7 @@ from itertools import compress, count, islice
 from typing import Any, Final, NamedTuple, Protocol
 
 from duolog import AuthorizationError
+from duolog.reading.ranges import ALL_TIMES, TimeRange
 from duolog_protocol.batches.record_decoding import Headers
 from duolog_registry.serde import Decoded, Framed, Serde, framed
 
@@ -33,21 +34,6 @@ class Evaluator(Protocol):
 
     async def run(self, job: str, *arguments: Any, what: str, cpu_seconds: float = 5) -> Any:
         """Return the result of the function `job`. An error calls the job `what`."""
-
-
-class TimeRange(NamedTuple):
-    """The timestamps of the wanted records. `until_ms` is exclusive."""
-
-    since_ms: int | None = None
-    until_ms: int | None = None
-
-    def includes(self, timestamp_ms: int) -> bool:
-        """Return whether a record is wanted. One without a timestamp always is."""
-        is_too_old = self.since_ms is not None and 0 <= timestamp_ms < self.since_ms
-        return not is_too_old and (self.until_ms is None or timestamp_ms < self.until_ms)
-
-
-ALL_TIMES: Final = TimeRange()
 
 
 class View(NamedTuple):

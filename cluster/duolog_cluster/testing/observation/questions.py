@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog import (
     Admin,
-    Consumer,
     ConsumerRecord,
     GroupIdNotFoundError,
     NewTopic,
@@ -25,10 +24,13 @@ from duolog import (
     TopicPartition,
 )
 from duolog.admin import any_group
+from duolog.admin.batches import TIMEOUT_MS, Brokers
+from duolog.reading.ranges import find_ranges
 from duolog.values import GroupDescription, GroupMember
 from duolog_protocol.errors import ConfigError, Error
 
 from ...launch.arguments import text_of
+from ...operations.records.committed_reader import CommittedReader
 from ..faults.exchange import SeenRequest
 from ..faults.request_faults import api_keys
 from ..member import SERVE_SECONDS
@@ -156,17 +158,18 @@ class Questions:
         """Return all records of a topic, by partition and offset, once it has at least `count`.
 
         `decode` replaces keys and values that have a schema by dicts or other values of JSON.
-        `committed=False` includes open and aborted transactions.
+        An open transaction hides only its own records. `committed=False` includes open and
+        aborted transactions.
         """
         found: list[ConsumerRecord] = []
-        positions: dict[TopicPartition, int] = {}
+        readers: dict[TopicPartition, CommittedReader] = {}
 
         async def read() -> None:
             if not (keys := self._keys_of(topic)):
                 if count:
                     raise NotYetError(self._missing(topic))
                 raise Error(self._missing(topic))
-            await self._read(keys, positions, found, committed)
+            await self._read(keys, readers, found, committed)
             if len(found) < count:
                 last = ", ".join(repr(each.value)[:80] for each in found[-_SHOWN_COUNT:])
                 raise NotYetError(f"it has {len(found)}" + (f"; the last: {last}" if last else ""))
@@ -189,32 +192,19 @@ class Questions:
     async def _read(
         self,
         keys: Sequence[TopicPartition],
-        positions: dict[TopicPartition, int],
+        readers: dict[TopicPartition, CommittedReader],
         found: list[ConsumerRecord],
         committed: bool,
         limit: float = float("inf"),
     ) -> None:
-        """Add the records from the positions, or the starts, up to the present ends."""
-        consumer = Consumer(
-            **self._settings(),
-            auto_offset_reset="earliest",
-            fetch_max_wait_ms=10,
-            isolation_level="read_committed" if committed else "read_uncommitted",
-        )
-        async with consumer:
-            ends = await consumer.end_offsets(keys)
-            left = [each for each in keys if positions.get(each, 0) < ends[each]]
-            if left:
-                consumer.assign(left)
-            for each in positions.keys() & left:
-                consumer.seek(each, positions[each])
-            while left and len(found) < limit:
-                for key, records in (await consumer.getmany(*left, timeout_ms=10)).items():
-                    found += records
-                    positions[key] = records[-1].offset + 1
-                for each in left:
-                    positions[each] = await consumer.position(each)
-                left = [each for each in left if positions[each] < ends[each]]
+        """Add the records that the readers have not returned yet, up to the present ends."""
+        async with Brokers(**self._settings()) as brokers:
+            for tp, offsets in (await find_ranges(brokers.cluster, keys, None, TIMEOUT_MS)).items():
+                reader = readers.setdefault(
+                    tp, CommittedReader(tp, includes_uncommitted=not committed)
+                )
+                while not reader.has_read(offsets) and len(found) < limit:
+                    found += await reader.read_on(brokers, offsets)
 
     async def wait_consumed(
         self, group: str, topic: str | None = None, *, timeout: float = SERVE_SECONDS
@@ -244,7 +234,8 @@ class Questions:
                 raise NotYetError(self._missing(min(topics)) if topics else _state_of(described))
             waiting: list[ConsumerRecord] = []
             if keys := [each for each in keys if each not in done]:
-                await self._read(keys, dict(positions), waiting, committed=True, limit=1)
+                readers = {tp: CommittedReader(tp, offset) for tp, offset in positions.items()}
+                await self._read(keys, readers, waiting, committed=True, limit=1)
             if waiting:
                 key = TopicPartition(*waiting[0][:2])
                 at = f"committed {positions[key]}" if key in positions else "no commit"

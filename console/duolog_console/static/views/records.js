@@ -79,7 +79,7 @@ export class Records {
 
   start() {
     this.query = { from: "newest", time: Date.now() - 3_600_000, ...parameters(), name: this.name };
-    Object.assign(this, { rows: [], unread: null, ends: [], columns: [], total: 0, notes: new Set(), earlier: [] });
+    Object.assign(this, { rows: [], unread: null, ends: [], columns: [], total: 0, notes: new Set(), earlier: [], topicId: null, rangeNotes: [] });
     this.read();
   }
 
@@ -90,6 +90,19 @@ export class Records {
       const result = await api(name, { ...this.query, ...values });
       if (this.run !== run) throw new Error("cancelled");
       this.error = null;
+
+      // Offsets and rows of a deleted topic say nothing about the one that has its name now.
+      this.topicId ??= result.topicId;
+      if (result.topicId && result.topicId !== this.topicId) {
+        this.start();
+        throw new Error("cancelled");
+      }
+
+      // Each look-up of the ranges tells anew which partitions are unavailable.
+      if (name === "topic/ranges") {
+        for (const note of this.rangeNotes) this.notes.delete(note);
+        this.rangeNotes = result.notes;
+      }
       for (const note of result.notes) if (this.notes.size < 5) this.notes.add(note);
       return result;
     };

@@ -1,0 +1,1 @@
+"""`Processor`: handles each record exactly once, with state that a changelog topic keeps."""

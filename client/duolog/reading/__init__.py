@@ -1,0 +1,1 @@
+"""Reads a topic up to a fixed end: `read` yields a range of it, and `Table` its last values."""

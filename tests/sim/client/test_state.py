@@ -1,0 +1,44 @@
+"""Some seeds of the simulated processors, and two bugs that they must find."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from duolog.processing.state import PartitionStore
+from duolog.reading import range_reader
+from duolog.reading.ranges import find_open_transactions, find_ranges
+from tests.sim.runner import run_seeds
+
+pytestmark = [pytest.mark.long, pytest.mark.costly]
+
+
+def first_violation(seeds) -> str:
+    for seed in seeds:
+        failures, _, _ = run_seeds("state", [seed])
+        if failures:
+            return failures[0][1]
+    return ""
+
+
+def test_processors_count_each_record_once() -> None:
+    failures, marks, _ = run_seeds("state", range(32))
+    assert not failures
+    assert marks.keys() >= {"killed", "zombie", "stopped", "exception", "kill"}
+
+
+def test_a_missing_rollback_is_found() -> None:
+    with mock.patch.object(PartitionStore, "roll_back"):
+        assert first_violation(range(100)).startswith(("Exact", "Restored"))
+
+
+def test_a_restore_that_ends_at_an_open_transaction_is_found() -> None:
+    async def stable_ranges(cluster, partitions, since_ms, timeout_ms):
+        ranges = await find_ranges(cluster, partitions, since_ms, timeout_ms)
+        ends = {tp: offsets.stop for tp, offsets in ranges.items()}
+        ends |= await find_open_transactions(cluster, ends, timeout_ms)
+        return {tp: range(offsets.start, ends[tp]) for tp, offsets in ranges.items()}
+
+    with mock.patch.object(range_reader, "find_ranges", stable_ranges):
+        assert first_violation(range(1000)).startswith(("Exact", "Restored"))

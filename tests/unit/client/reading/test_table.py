@@ -1,0 +1,131 @@
+"""A `Table` follows its topic, and never passes off old content as current."""
+
+import asyncio
+import threading
+
+import pytest
+
+from duolog import (
+    BlockingTable,
+    ConnectionClosedError,
+    RequestTimeoutError,
+    Table,
+    blocking_read,
+)
+from duolog_cluster.testing import BlockingCluster
+
+from ..sim_support import simulated
+from .support import connection, store
+
+TEXTS = {"key_deserializer": bytes.decode, "value_deserializer": bytes.decode}
+
+
+@simulated()
+async def test_a_table_applies_tombstones_and_reports_later_changes(scene) -> None:
+    changes = []
+    await store(scene, "t", ("a", "1"), ("b", "2"), (None, "3"), ("a", "4"), ("b", None))
+    table = Table(
+        "t", on_change=lambda *change: changes.append(change), **TEXTS, **connection(scene)
+    )
+    with pytest.raises(ConnectionClosedError, match="not loaded"):
+        table.get("a")
+    async with table:
+        assert (dict(table), changes, table.health().state) == ({"a": "4"}, [], "healthy")
+        await store(scene, "t", ("c", "5"), ("a", None), ("c", "6"), ("z", None))
+        await table.catch_up()
+        assert (dict(table), "a" in table, len(table)) == ({"c": "6"}, False, 1)
+    assert changes == [("c", None, "5"), ("a", "4", None), ("c", "5", "6")]
+    assert (table["c"], table.health().state) == ("6", "stopped")
+
+
+@simulated()
+async def test_a_table_starts_over_in_a_recreated_topic(scene) -> None:
+    async def note(*change) -> None:
+        changes.append(change)
+
+    changes = []
+    await store(scene, "t", ("a", "1"), ("b", "2"))
+    async with Table("t", on_change=note, **TEXTS, **connection(scene)) as table:
+        await scene.admin.delete_topics("t")
+        await scene.admin.create_topics("t")
+        await store(scene, "t", ("c", "3"), ("b", "2"), ("d", "4"))
+        await table.catch_up()
+        assert dict(table) == {"b": "2", "c": "3", "d": "4"}
+    assert sorted(changes) == [("a", "1", None), ("c", None, "3"), ("d", None, "4")]
+
+
+@simulated()
+async def test_the_newer_value_wins_if_a_key_has_moved_to_a_new_partition(scene) -> None:
+    await store(scene, "t", ("a", "old"), ("b", "old"))
+    async with Table("t", **TEXTS, **connection(scene)) as table:
+        await scene.admin.create_partitions({"t": 2})
+        await store(scene, "t", ("a", "new"), ("b", "older"), partition=1)
+        await scene.world.sleep(1)
+        await store(scene, "t", ("b", "new"), partition=0)
+        await scene.world.sleep(10)
+        assert dict(table) == {"a": "new", "b": "new"}
+    async with Table("t", **TEXTS, **connection(scene)) as table:
+        assert dict(table) == {"a": "new", "b": "new"}
+
+
+@simulated()
+async def test_catching_up_waits_for_an_open_transaction(scene) -> None:
+    async with Table("t", **connection(scene)) as table:
+        writer = await scene.producer("prices")
+        await writer.begin_transaction()
+        await writer.send_and_wait("t", b"1", b"a")
+        await store(scene, "t", ("b", "2"))
+        with pytest.raises(RequestTimeoutError, match="'prices' are open"):
+            await table.catch_up(timeout=2)
+        await writer.abort_transaction()
+        await table.catch_up()
+        assert dict(table) == {b"b": b"2"}
+        with pytest.raises(TypeError, match=r"key_deserializer=bytes\.decode"):
+            table.get("b")
+
+
+@simulated()
+async def test_a_failed_table_raises_at_each_use(scene) -> None:
+    await store(scene, "t", ("a", "bad"), ("a", "1"))
+    async with Table("t", value_deserializer=int, **connection(scene)) as table:
+        assert table[b"a"] == 1
+        await store(scene, "t", ("a", "bad"))
+        with pytest.raises(ValueError, match="invalid literal"):
+            await table.catch_up()
+        with pytest.raises(ValueError, match="invalid literal"):
+            table.get(b"a")
+        assert table.health().state == "failed"
+
+
+@simulated()
+async def test_a_table_keeps_its_content_through_an_outage(scene) -> None:
+    await store(scene, "t", ("a", "1"))
+    async with Table("t", **TEXTS, **connection(scene)) as table:
+        scene.cluster.kill(scene.cluster.brokers[0])
+        await scene.world.sleep(20)
+        assert (dict(table), table.health().state) == ({"a": "1"}, "degraded")
+        scene.cluster.start(scene.cluster.brokers[0])
+        await store(scene, "t", ("a", "2"))
+        await table.catch_up()
+        assert dict(table) == {"a": "2"}
+        waiting = asyncio.create_task(table.catch_up())
+    with pytest.raises(ConnectionClosedError):
+        await waiting
+
+
+def test_the_blocking_forms_run_the_programs_functions_outside_the_clients_thread() -> None:
+    def number(data: bytes) -> int:
+        threads.add(threading.current_thread().name)
+        return int(data)
+
+    threads, changes = set(), []
+    with BlockingCluster(topics={"t": 2}) as cluster:
+        cluster.produce("t", "1", key="a")
+        settings = {"value_deserializer": number, **cluster.client_settings()}
+        with BlockingTable("t", on_change=lambda *x: changes.append(x), **settings) as table:
+            cluster.produce("t", "2", key="a")
+            table.catch_up()
+            assert (dict(table), changes) == ({b"a": 2}, [(b"a", 1, 2)])
+        assert [record.value for record in blocking_read("t", **settings)] == [1, 2]
+        assert next(blocking_read("t", **settings)).value == 1
+    assert threads and "duolog" not in threads
