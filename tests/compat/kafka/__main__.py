@@ -70,10 +70,7 @@ async def run_all(
                     continue
                 await secured.prepare(client.name)
                 command = ["env", f"KAFKA_LOGINS={secured.logins}", *command]
-                plain = [name for name in names if name != SKIPPED]
-                run = runs[client] = await run_client(pair, command, plain or ["produce-none"])
-                if SKIPPED in names:
-                    run.outcomes[SKIPPED] = await run_with_gaps(command)
+                run = runs[client] = await run_scenarios(pair, command, names)
                 if DENIED in names:
                     run.outcomes[DENIED] = expecting_denial(run.outcomes[DENIED])
                 report(f"{client.name} {run.version}", run.outcomes)
@@ -90,6 +87,15 @@ async def run_all(
                     programs[name] = str(error)
                     print(f"{name}: not run: {error}", flush=True)
     return runs, programs
+
+
+async def run_scenarios(pair: ProcessCluster, command: Sequence[str], names: Sequence[str]) -> Run:
+    """Run a client's scenarios. The one with skipped offsets needs a broker of its own."""
+    others = [name for name in names if name != SKIPPED]
+    parts = [await run_client(pair, command, others)] if others else []
+    if SKIPPED in names:
+        parts.append(await run_with_gaps(command))
+    return Run(parts[0].version, {name: x for part in parts for name, x in part.outcomes.items()})
 
 
 def report(name: str, outcomes: Mapping[str, Outcome]) -> None:

@@ -14,15 +14,15 @@ from duolog_cluster.testing.cluster import Cluster
 from tests.harness.gaps import skip_offsets
 from tests.harness.waits import wait
 
-from .runs import Outcome, run_client
+from .runs import Run, run_client
 
 SKIPPED: Final = "skipped-offsets"
 """The name of the scenario, and of its topic."""
 _IDLE_SECONDS: Final = 3
 
 
-async def run_with_gaps(command: Sequence[str]) -> Outcome:
-    """Return whether a client's program reads exactly the three records."""
+async def run_with_gaps(command: Sequence[str]) -> Run:
+    """Run a client's program, which must read exactly the three records."""
     async with Cluster(topics={SKIPPED: 1}) as cluster:
 
         async def append_later() -> None:
@@ -39,6 +39,6 @@ async def run_with_gaps(command: Sequence[str]) -> Outcome:
 
         appending = asyncio.create_task(append_later())
         try:
-            return (await run_client(cluster, command, [SKIPPED])).outcomes[SKIPPED]
+            return await run_client(cluster, command, [SKIPPED])
         finally:
             appending.cancel()
