@@ -104,6 +104,11 @@ class TableAccess(ClientAccess):
         table._run = asyncio.to_thread
 
 
+def _look_at(future: RecordFuture) -> None:
+    if not future.cancelled():
+        future.exception()
+
+
 class ProducerAccess(ClientAccess):
     """The parts of a `Producer`."""
 
@@ -192,6 +197,8 @@ class ProducerAccess(ClientAccess):
             if queue is not None and (current is None or queue in current.queues):
                 future = parts.batcher.add(queue, record, int(parts.core.clock.now_ms()))
             if is_urgent:
+                if future is not None:  # another thread may flush before this one has begun to wait
+                    future.add_done_callback(_look_at)
                 wake(sender.send_now)
             elif record.needs_wake:
                 wake(sender.wake)

@@ -28,6 +28,9 @@ def _reference_count(futures: list[Any], index: int) -> int:
 
 
 _DROPPED_COUNT: Final = _reference_count([object()], 0)
+_ENDED_HANDLERS: Final = HandlerSends()
+"""Stands for the handlers that have failed, whose records no other handler is blamed for."""
+_ENDED_HANDLERS.is_watched = False
 given_up: Final = WeakSet[Any]()
 """Cancelled futures of `send_and_wait`, which has raised for their records itself."""
 
@@ -144,7 +147,7 @@ class UnseenFailures:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._unraised: dict[Any, _Failures] = {}
-        """The failures that no call has raised, by caller. None stands for all that have ended."""
+        """The failures that no call has raised, by caller. None stands for the ended tasks."""
         self._owed: dict[Any, _Failures] = {}
         """The failures that only another caller's `flush` has raised."""
         self._flushes: list[_Flush] = []
@@ -173,8 +176,9 @@ class UnseenFailures:
     def _prune(self) -> None:
         # An ended task goes first, because its result may be the future.
         for caller in list(self._unraised):
-            if caller is not None and caller.done():
-                self._unraised.setdefault(None, _Failures()).merge(self._unraised.pop(caller))
+            heir = _ENDED_HANDLERS if isinstance(caller, HandlerSends) else None
+            if caller is not heir and caller.done():
+                self._unraised.setdefault(heir, _Failures()).merge(self._unraised.pop(caller))
 
         self._credit_count = 0
         for caller, failures in list(self._unraised.items()):

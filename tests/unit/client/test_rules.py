@@ -226,6 +226,52 @@ async def test_the_flush_of_a_handler_blames_no_other_record(scene) -> None:
     await producer.stop()
 
 
+@simulated(**QUICK)
+async def test_the_unseen_failures_of_failed_handlers_blame_no_later_record(scene) -> None:
+    async def forward(record) -> None:
+        if record.value == b"z":
+            await producer.flush()
+            await consumer.stop()
+        else:
+            futures = [await producer.send("keyed", b"") for _ in range(2)]
+            await futures[0]
+
+    await scene.write("abcdz")
+    producer = await refusing_producer(scene)
+    async with member(scene) as consumer:
+        await consumer.run(forward, order="partition", dead_letter_topic="u")
+    assert (await scene.read("u"), await failed_count(producer.stop())) == ("abcd", 4)
+
+
+@simulated(**QUICK)
+async def test_a_cancelled_run_commits_the_records_whose_sends_linger(scene) -> None:
+    async def forward(record) -> None:
+        await producer.send("u", record.value)
+
+    await scene.write("abc")
+    producer = await scene.producer(linger_ms=60_000)
+    async with member(scene) as consumer:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(consumer.run(forward), 1)
+    assert (await scene.read("u"), await committed(scene)) == ("abc", {T0: 3})
+
+
+@simulated(**QUICK)
+async def test_run_begins_with_the_record_at_which_a_loop_was_left(scene) -> None:
+    async def handle(record) -> None:
+        offsets.append(record.offset)
+        await consumer.stop()
+
+    offsets = []
+    await scene.write("abc")
+    async with member(scene) as consumer:
+        async for record in consumer:
+            if record.offset == 1:
+                break
+        await consumer.run(handle)
+    assert offsets == [1]
+
+
 async def test_run_follows_the_sends_of_a_thread_through_a_blocking_producer(cluster):
     def forward(record) -> None:
         producer.send("keyed" if record.offset == 1 else "out", b"")
@@ -343,6 +389,24 @@ def test_a_task_of_an_ended_transaction_cannot_send(has_open_batch) -> None:
         assert await scene.read() == "b" * has_open_batch
 
     story()
+
+
+@simulated()
+async def test_a_task_of_an_ended_transaction_cannot_end_the_next(scene) -> None:
+    async def end(method) -> None:
+        await scene.world.sleep(5)
+        await method()
+
+    producer = await scene.producer("x")
+    async with producer.transaction():
+        methods = producer.commit_transaction, producer.abort_transaction
+        tasks = [asyncio.create_task(end(method)) for method in methods]
+    async with producer.transaction():
+        await producer.send("t", b"a")
+        for task in tasks:
+            with pytest.raises(IllegalOperationError, match="has ended"):
+                await task
+    assert await scene.read() == "a"
 
 
 @simulated()
