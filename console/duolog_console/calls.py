@@ -117,10 +117,14 @@ class Call(Arguments):
     def require_known(self, *subjects: str) -> None:
         """Raise an HTTP error if a list of groups would be empty only because it is unknown."""
         reader = self.monitor.reader
+        if any(group.offsets for group in reader.groups.values()):
+            return
         for each in reader.unknown.keys() & subjects:
-            if not any(group.offsets for group in reader.groups.values()):
-                text = f"{each.capitalize()} are unavailable: {reader.unknown[each]}"
-                raise web.HTTPServiceUnavailable(text=text)
+            text = f"{each.capitalize()} are unavailable: {reader.unknown[each]}"
+            raise web.HTTPServiceUnavailable(text=text)
+        if not reader.groups and self.monitor.count_offline("__consumer_offsets"):
+            text = "The groups are unknown, because some of their coordinators are unavailable"
+            raise web.HTTPServiceUnavailable(text=text)
 
     async def topic(self, argument: str = "name") -> TopicInfo:
         """Return the topic that an argument names."""

@@ -20,7 +20,8 @@ from typing import Final
 
 from duolog import Error
 from duolog.admin.batches import Brokers
-from duolog_cluster.operations.cluster_state import ClusterReader
+from duolog.brokers.connection import Connections
+from duolog_cluster.operations.cluster_state import FORBIDDEN, ClusterReader
 from duolog_cluster.operations.health.availability import Availability
 from duolog_cluster.operations.health.state import ClusterState
 from duolog_cluster.operations.refusals import explained, read_activity, refusals_in
@@ -28,7 +29,9 @@ from duolog_cluster.operations.samples import (
     ANSWER_SECONDS,
     Group,
     Offsets,
+    calls_of,
     growth_of,
+    is_hidden,
     lags_of,
     read_cluster,
 )
@@ -36,13 +39,15 @@ from duolog_registry.schemas import Json
 from duolog_runtime.supervision import spawn
 
 from .loop_stalls import TICK_SECONDS, LoopStalls
-from .timeline import BrokerHistory, EnsembleHistory, Reading, Timeline
+from .timeline import BrokerHistory, Contact, EnsembleHistory, Reading, Timeline
 
 _PULSE_SECONDS: Final = 0.3
 _FAILOVER_SECONDS: Final = 3.0
 """Time after a change of the brokers in which each pulse reads all leaders."""
 _PARTITIONS_PER_SECOND: Final = 500
 _STORAGE_INTERVALS: Final = 5
+_HIDDEN_INTERVALS: Final = 3
+"""Long enough for the next reading of the brokers, which tells whether topics are hidden."""
 _POINTS: Final = 300
 
 
@@ -92,6 +97,13 @@ class Monitor:
         self.timeline = Timeline()
         self._broker_history = BrokerHistory(self.timeline)
         self._ensemble_history = EnsembleHistory(self.timeline)
+        self.contacts = self._broker_history.contacts
+        self._addresses: dict[int, tuple[str, int]] = {}
+        """The last address of each broker that has ever been registered."""
+        self._connections: Connections | None = None
+        self._topic_names: set[str] = set()
+        self._hidden_ms = 0
+        """The last time at which ACLs were known to hide a topic from the user."""
         self.is_ready = asyncio.Event()
         self._layout_at = self._failover_at = self._counted_at = 0.0
         self._counted: Offsets = {}
@@ -116,6 +128,14 @@ class Monitor:
         """Return the lag of each partition for which a group has an offset."""
         return lags_of(group.offsets, self.ends, self.reader.offset_gaps)
 
+    def count_offline(self, topic: str) -> int:
+        """Return how many partitions of a coordinators' topic may be unavailable."""
+        state = self.reader.state()
+        if topic not in self.reader.layout.topics and FORBIDDEN in state.unknown:
+            return len(state.missing_ids) + len(state.silent_ids)
+        own = [x for name, x in self.verdicts(state).items() if name.startswith(f"{topic}-")]
+        return sum(not verdict.is_readable for verdict in own)
+
     async def refresh(self) -> None:
         """Read everything now, so that a user sees the effect of a change."""
         self._layout_at = 0
@@ -138,6 +158,7 @@ class Monitor:
 
         async def tick() -> None:
             self._stalls.on_tick()
+            self._note_contacts()
 
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(repeat(tick, lambda: TICK_SECONDS))
@@ -168,13 +189,15 @@ class Monitor:
         try:
             async with self._connect() as brokers:
                 cluster = await read_cluster(brokers, ANSWER_SECONDS)
-                self.is_foreign = brokers.cluster.connections.is_apache
+                self._connections = brokers.cluster.connections
+                self._addresses |= {x.node_id: (x.host, x.port) for x in cluster.brokers}
+                self.is_foreign = self._connections.is_apache
                 if cluster != self.reader.layout.cluster:
                     self._failover_at = now
                 is_due = now >= self._layout_at + self.interval / 2
                 if is_due or now < self._failover_at + _FAILOVER_SECONDS:
                     await self.reader.read_layout(brokers, cluster)
-                    self._broker_history.note(self.reader.layout, Reading(start_ms, _now_ms()))
+                    await self._note_layout(brokers, start_ms)
                     self._layout_at = now
         except Error as error:
             if was_blocked():
@@ -187,6 +210,36 @@ class Monitor:
                 self.timeline.add("good", "The brokers answer again", _now_ms())
             self.failure = None
 
+    async def _note_layout(self, brokers: Brokers, start_ms: int) -> None:
+        layout, names = self.reader.layout, self._topic_names
+        self._topic_names = set(layout.topics)
+        if FORBIDDEN in self.reader.unknown:
+            self._hidden_ms = start_ms
+        for name in sorted(names - self._topic_names)[:1]:
+            if await is_hidden(calls_of(brokers), name, ANSWER_SECONDS):
+                self._hidden_ms = start_ms
+        sees_all_topics = start_ms > self._hidden_ms + _HIDDEN_INTERVALS * self.interval * 1000
+        reading = Reading(start_ms, _now_ms())
+        self._broker_history.note(self.reader.layout, reading, sees_all_topics=sees_all_topics)
+
+    def _note_contacts(self) -> None:
+        """Keep a connection to each broker, because it ends at once when the broker exits."""
+        if (connections := self._connections) is None:
+            return
+        for broker_id, address in self._addresses.items():
+            connections.ready(address)
+            cause: BaseException | None = connections.last_error(address)
+            while cause is not None and not isinstance(cause, ConnectionRefusedError):
+                cause = cause.__cause__
+
+            if cause is not None:
+                self._broker_history.note_contact(broker_id, Contact.REFUSES, _now_ms())
+            elif broker_id in self.reader.unanswered_ids:
+                if self.contacts[broker_id] is Contact.ANSWERS:
+                    self._broker_history.note_contact(broker_id, Contact.SILENT, _now_ms())
+            elif connections.is_open(address):
+                self._broker_history.note_contact(broker_id, Contact.ANSWERS, _now_ms())
+
     async def _ensemble(self) -> None:
         start_ms = _now_ms()
         was_blocked = self._stalls.watch()
@@ -195,8 +248,6 @@ class Monitor:
             return
 
         self._ensemble_history.note(servers, Reading(start_ms, _now_ms()))
-        if servers:
-            self._broker_history.note_quorum(any(each["serves"] for each in servers), _now_ms())
         self.zkservers = servers
 
     async def _offsets(self) -> None:
@@ -221,7 +272,6 @@ class Monitor:
     async def _brokers(self) -> None:
         async with self._connect() as brokers:
             await self.reader.read_brokers(brokers, self._stalls.watch())
-        self._broker_history.note_silence({*self.reader.state().silent_ids}, _now_ms())
 
     async def _storage(self) -> None:
         async with self._connect() as brokers:

@@ -19,8 +19,25 @@ from duolog_protocol.remedies import Context, Report, render
 from duolog_registry.schemas import Json
 
 from .monitor import Monitor
+from .timeline import Contact
 
 _DRAWN_PARTITIONS: Final = 72
+
+
+def _as_known(fact: Observation, monitor: Monitor) -> Observation:
+    """Call a broker that the metadata lacks down only if its port refuses connections."""
+    if fact.kind is not Kind.BROKER_DOWN or monitor.contacts[fact.broker_id] is Contact.REFUSES:
+        return fact
+    return fact._replace(report=fact.report._replace(cause=f"{fact.server} is not registered"))
+
+
+def _condition(monitor: Monitor, state: ClusterState, broker_id: int) -> str:
+    """Return what is known of a broker that does not serve."""
+    if monitor.contacts[broker_id] is Contact.REFUSES:
+        return "down"
+    if any(broker.node_id == broker_id for broker in state.cluster.brokers):
+        return "not answering"
+    return "not serving" if state.reported.get(broker_id) else "not registered"
 
 
 def _findings(
@@ -28,7 +45,7 @@ def _findings(
 ) -> list[ClusterFinding]:
     facts = [fact for server in monitor.zkservers for fact in server.get("observations", ())]
     if monitor.failure is None:
-        facts += state.observations()
+        facts += [_as_known(fact, monitor) for fact in state.observations()]
     else:  # the metadata is old, but we have also asked each broker directly
         direct = [fact for fact in state.observations() if fact.server]
         facts += direct or [
@@ -96,6 +113,7 @@ def overview(monitor: Monitor, controls: list[Json], context: Context) -> Json:
 
     # Without zkserver the metadata can't change, so our own connections count for more.
     up_ids = set() if monitor.failure else live.keys() - set(state.silent_ids)
+    up_ids -= {n for n, contact in monitor.contacts.items() if contact is Contact.REFUSES}
     verdicts = monitor.verdicts(state).values()
     served = [verdict for verdict in verdicts if verdict.is_readable]
     leads = Counter(verdict.partition.state.leader_id for verdict in served)
@@ -123,7 +141,7 @@ def overview(monitor: Monitor, controls: list[Json], context: Context) -> Json:
             {
                 "id": n,
                 "isUp": n in up_ids,
-                "isWaiting": n not in up_ids and bool(state.reported.get(n)),
+                "condition": "" if n in up_ids else _condition(monitor, state, n),
                 "isController": n == state.cluster.controller_id,
                 "address": f"{live[n].host}:{live[n].port}" if n in live else "",
                 "leaders": leads[n],

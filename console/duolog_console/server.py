@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -40,6 +40,7 @@ from . import (
 from .calls import Arguments, Call
 from .changes import PLAN_PREFIX, serve_change
 from .child import Child
+from .ensemble import EnsembleReader
 from .exports import Exports
 from .schemas import Schemas
 from .visitors import Coordination, Visitor, Visitors
@@ -69,14 +70,16 @@ async def serving(
     client: Json,
     listener: Listener,
     zk_client: Json,
-    read_zkservers: Callable[[], Awaitable[list[Json]]],
+    zk_addresses: Sequence[tuple[str, int]],
+    zk_login: Json,
     *,
     is_read_only: bool,
     is_zk_guess: bool = False,
     controls: ServerControls | None = None,
     context: Context | None = None,
 ) -> AsyncIterator[str]:
-    """Run a console, and yield its URL. The dictionaries have arguments of the two clients."""
+    """Run a console, and yield its URL. The dictionaries have arguments of clients."""
+    read_zkservers = EnsembleReader(zk_addresses, zk_login).read
     async with (
         aclosing(Logins({**client, "client_id": "duolog-console"})) as logins,
         aclosing(Worker()) as worker,

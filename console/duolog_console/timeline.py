@@ -2,12 +2,16 @@
 
 A failover spans several readings, but has one entry, which is rewritten as the failover proceeds.
 Its duration is an upper bound, since it counts from the start of the last reading without it.
+
+A server "went down" only if its port refuses connections. One that is silent, or absent from the
+metadata, may well be running.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
+from enum import Enum
 from typing import Final, NamedTuple
 
 from duolog.brokers.pure.cluster_metadata import NO_LEADER, PartitionInfo
@@ -19,12 +23,20 @@ from duolog_registry.schemas import Json
 _ENTRIES: Final = 200
 _STEP_DOWN_MS: Final = 30_000
 """Time after which the failover of a broker that has stayed in the cluster is over."""
-_ZK_OUTAGE_MS: Final = 2000
-"""Time without a quorum that is longer than an election."""
-_RECONNECT_MS: Final = 20_000
-"""Time after such an outage in which the sessions of running brokers can expire."""
 _MERGE_MS: Final = 5000
-"""Time in which the same change of further partitions extends the newest entry."""
+"""Time in which further evidence of the same event extends its entry."""
+
+
+class Contact(Enum):
+    """What the console's own connection to a server shows. The values continue its name."""
+
+    ANSWERS = "answers again"
+    SILENT = "stopped answering"
+    REFUSES = "went down"
+
+
+_ABSENT: Final = (Contact.SILENT.value, Contact.REFUSES.value)
+_RETURNING: Final = "returning"
 
 
 class Reading(NamedTuple):
@@ -55,6 +67,13 @@ class Timeline:
         self.entries.appendleft({"time": now_ms, "tone": tone, "text": text})
         return self.entries[0]
 
+    def renew(self, entry: Json, now_ms: int) -> None:
+        """Make an entry the newest one."""
+        self._prefix = ""
+        older = [other for other in self.entries if other is not entry]
+        self.entries = deque([entry, *older][:_ENTRIES], _ENTRIES)
+        entry["time"] = now_ms
+
     def add_partitions(self, tone: str, prefix: str, names: list[str], now_ms: int) -> None:
         """Add an entry that ends with a list of partitions, or extend the newest one."""
         if prefix != self._prefix or now_ms > self.entries[0]["time"] + _MERGE_MS:
@@ -68,19 +87,22 @@ class Timeline:
 class _Failover:
     """The roles that one broker has lost, and the brokers that have taken them over."""
 
-    def __init__(self, broker_id: int, entry: Json, start_ms: int, departure: str) -> None:
+    def __init__(self, broker_id: int, entry: Json, start_ms: int, contact: Contact) -> None:
+        self.entry = entry
+        self.contact = contact
+        """The worst state that the console has seen during this failover."""
+        self.has_left = False
+        """Whether the metadata has lacked the broker."""
         self._broker_id = broker_id
-        self._departure = departure
-        self._entry = entry
         self._start_ms = self._end_ms = start_ms
-        self._is_down = False
         self._successors: dict[str, int] = {}
         self._controller_id: int | None = None
         """The next controller, or NO_LEADER while it is awaited. None if another broker was it."""
 
     def has_expired(self, now_ms: int) -> bool:
         """Return whether another failure of the broker would need an entry of its own."""
-        return not self._is_down and now_ms > self._end_ms + _STEP_DOWN_MS
+        is_present = not self.has_left and self.contact is Contact.ANSWERS
+        return is_present and now_ms > self._end_ms + _STEP_DOWN_MS
 
     def note_leader(self, change: _Change, now_ms: int) -> bool:
         """Record a change of a leader if it is part of this failover, and return whether it is."""
@@ -100,10 +122,11 @@ class _Failover:
 
     def rewrite(self, live_ids: set[int]) -> None:
         """Bring the entry up to date."""
-        self._is_down |= self._broker_id not in live_ids
-        sentences = [
-            f"Broker {self._broker_id} {self._departure if self._is_down else 'stepped down'}"
-        ]
+        self.has_left |= self._broker_id not in live_ids
+        departure = self.contact.value
+        if self.contact is Contact.ANSWERS:
+            departure = "left the cluster" if self.has_left else "stepped down"
+        sentences = [f"Broker {self._broker_id} {departure}"]
 
         moved = {name: to for name, to in self._successors.items() if to != NO_LEADER}
         if moved:
@@ -119,8 +142,8 @@ class _Failover:
         if offline := [name for name in self._successors if name not in moved]:
             sentences.append(f"No broker leads {_listed(offline, 'partition')}")
 
-        self._entry.update(tone="warn" if moved and not offline else "bad")
-        self._entry.update(text=". ".join(sentences))
+        self.entry.update(tone="warn" if moved and not offline else "bad")
+        self.entry.update(text=". ".join(sentences))
 
 
 class BrokerHistory:
@@ -132,31 +155,39 @@ class BrokerHistory:
         self._read_ms = 0
         self._failovers: dict[int, _Failover] = {}
         """By the id of each broker that has not returned yet."""
-        self._silences: dict[int, Json] = {}
-        """The entries of the brokers that don't answer, although the metadata lists them."""
-        self._zk_lost_ms: int | None = None
-        self._sessions_expire_until_ms = 0
+        self.contacts: defaultdict[int, Contact] = defaultdict(lambda: Contact.ANSWERS)
 
-    def note_quorum(self, has_quorum: bool, now_ms: int) -> None:
-        """Remember an outage of the zkservers, after which a running broker can leave the list."""
-        if has_quorum:
-            self._zk_lost_ms = None
-        elif self._zk_lost_ms is None:
-            self._zk_lost_ms = now_ms
-        elif now_ms > self._zk_lost_ms + _ZK_OUTAGE_MS:
-            self._sessions_expire_until_ms = now_ms + _RECONNECT_MS
+    def note_contact(self, broker_id: int, contact: Contact, now_ms: int) -> None:
+        """Describe a death or a hang, which the metadata shows late, or not without zkserver."""
+        earlier, self.contacts[broker_id] = self.contacts[broker_id], contact
+        is_starting = (earlier, contact) == (Contact.REFUSES, Contact.SILENT)
+        if contact is earlier or is_starting or self._layout is None:
+            return
 
-    def note_silence(self, silent_ids: set[int], now_ms: int) -> None:
-        """Describe the deaths that the metadata can't show while zkserver is down."""
-        for broker_id in sorted(self._silences.keys() - silent_ids):
-            del self._silences[broker_id]
-            self._timeline.add("good", f"Broker {broker_id} answers again", now_ms)
-        for broker_id in sorted(silent_ids.difference(self._silences, self._failovers)):
-            text = f"Broker {broker_id} stopped answering"
-            self._silences[broker_id] = self._timeline.add("bad", text, now_ms)
+        failover = self._failovers.get(broker_id)
+        if contact is Contact.ANSWERS:
+            if failover and not failover.has_left:  # otherwise it must still join
+                del self._failovers[broker_id]
+                self._timeline.add("good", f"Broker {broker_id} {contact.value}", now_ms)
+            return
 
-    def note(self, new: Layout, reading: Reading) -> None:
-        """Compare a layout with the previous one. The same object again is no new reading."""
+        is_recent = failover and now_ms < failover.entry["time"] + _MERGE_MS
+        if failover and is_recent and failover.contact is Contact.ANSWERS:
+            failover.contact = contact
+            self._timeline.renew(failover.entry, now_ms)
+        else:
+            self._begin_failover(broker_id, now_ms)
+        self._failovers[broker_id].rewrite(_live_ids(self._layout))
+
+    def _begin_failover(self, broker_id: int, now_ms: int) -> None:
+        entry, contact = self._timeline.add("bad", "", now_ms), self.contacts[broker_id]
+        self._failovers[broker_id] = _Failover(broker_id, entry, self._read_ms, contact)
+
+    def note(self, new: Layout, reading: Reading, *, sees_all_topics: bool = True) -> None:
+        """Compare a layout with the previous one. The same object again is no new reading.
+
+        Unless the user `sees_all_topics`, a topic can come and go with an ACL.
+        """
         old = self._layout
         if new is old:
             return
@@ -166,7 +197,7 @@ class BrokerHistory:
             self._note_brokers(_live_ids(old), _live_ids(new), changes, reading.end_ms)
             self._note_controller(old, new, reading.end_ms)
             for verb, has, lacks in ("Created", new, old), ("Deleted", old, new):
-                if names := sorted(has.topics.keys() - lacks.topics.keys()):
+                if sees_all_topics and (names := sorted(has.topics.keys() - lacks.topics.keys())):
                     self._timeline.add("info", f"{verb} {_listed(names, 'topic')}", reading.end_ms)
             self._note_partitions(changes, reading.end_ms)
             for failover in self._failovers.values():
@@ -191,10 +222,7 @@ class BrokerHistory:
             if broker_id in returned_ids or failover.has_expired(now_ms):
                 del self._failovers[broker_id]
         for broker_id in sorted(failed_ids - self._failovers.keys()):
-            may_run = broker_id not in self._silences and now_ms < self._sessions_expire_until_ms
-            departure = "lost its ZooKeeper session" if may_run else "went down"
-            entry = self._silences.pop(broker_id, None) or self._timeline.add("bad", "", now_ms)
-            self._failovers[broker_id] = _Failover(broker_id, entry, self._read_ms, departure)
+            self._begin_failover(broker_id, now_ms)
         for broker_id in sorted(new_ids - old_ids):
             self._timeline.add("good", f"Broker {broker_id} joined", now_ms)
 
@@ -238,7 +266,8 @@ class EnsembleHistory:
         self._led_ms = 0
         self._election: Json | None = None
         """The entry of the election that is under way."""
-        self._has_leader_died = False
+        self._loss = ""
+        """What has become of the leader before that election."""
         self._idle: set[str] = set()
         """Addresses of the servers that did not serve in the last reading, despite a leader."""
 
@@ -262,23 +291,30 @@ class EnsembleHistory:
         passing |= {server["address"] for server in leaders if server is not leader}
         self._idle = set() if self._election else idle
         for server in sorted(servers, key=lambda server: server["serves"]):
-            address, role = server["address"], server["role"]
-            if self._told_roles.setdefault(address, role) != role and address not in passing:
+            address, role = server["address"], _role_of(server)
+            told = self._told_roles.setdefault(address, role)
+            if address in passing:
+                if told in _ABSENT:
+                    self._told_roles[address] = _RETURNING  # so that another death is news
+            elif told != role:
                 self._told_roles[address] = role
+                text = role if role in _ABSENT else f"is now {role}"
                 tone = "good" if server["serves"] else "bad"
-                self._timeline.add(tone, f"{server['name']} is now {role}", reading.end_ms)
+                self._timeline.add(tone, f"{server['name']} {text}", reading.end_ms)
 
     def _note_election(
         self, old: Json, new: Json | None, servers: Sequence[Json], now_ms: int
     ) -> None:
         if self._election is None:
             self._election = self._timeline.add("bad", "", now_ms)
-            roles = {server["address"]: server["role"] for server in servers}
-            self._has_leader_died = roles.get(old["address"]) == Reach.UNREACHABLE.value
-            role = Reach.UNREACHABLE.value if self._has_leader_died else "follower"
-            self._told_roles[old["address"]] = role
+            role = next((_role_of(x) for x in servers if x["address"] == old["address"]), "")
+            voters = [_role_of(server) not in _ABSENT for server in servers if server["isVoter"]]
+            self._loss = "stepped down" if sum(voters) > len(voters) // 2 else "lost its majority"
+            self._told_roles[old["address"]] = "follower"
+            if role in _ABSENT:
+                self._loss = self._told_roles[old["address"]] = role
 
-        loss = f"{old['name']} {'went down' if self._has_leader_died else 'stepped down'}"
+        loss = f"{old['name']} {self._loss}"
         if new is None:
             self._election.update(text=f"{loss}. No zkserver is known to lead")
             return
@@ -290,11 +326,16 @@ class EnsembleHistory:
         self._election.update(tone="warn", text=text)
         self._election = None
 
-        # A later entry than the election's may have called the new leader unreachable.
-        if self._told_roles.get(new["address"]) != Reach.UNREACHABLE.value or _term(new) == _term(
-            old
-        ):
+        # A later entry than the election's may have called the new leader absent.
+        was_absent = self._told_roles.get(new["address"]) in (*_ABSENT, _RETURNING)
+        if not was_absent or _term(new) == _term(old):
             self._told_roles[new["address"]] = "leader"
+
+
+def _role_of(server: Json) -> str:
+    if server["role"] != Reach.UNREACHABLE.value:
+        return str(server["role"])
+    return Contact.REFUSES.value if server["hasExited"] else Contact.SILENT.value
 
 
 def _term(leader: Json | None) -> tuple[str, int] | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Container
-from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
@@ -15,7 +14,7 @@ from duolog.values import OffsetSpec
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
 from duolog_cluster.operations.health.availability import Availability
 from duolog_cluster.operations.plans import ChangePlan, fingerprint_of
-from duolog_cluster.operations.resets import offsets_at
+from duolog_cluster.operations.samples import ANSWER_SECONDS, Offsets
 from duolog_cluster.operations.topic_plans import (
     plan_alteration,
     plan_creation,
@@ -30,12 +29,21 @@ from duolog_cluster.operations.topics import (
     summaries,
 )
 from duolog_cluster.units import without_unit
+from duolog_protocol.broker.acl_types import AclOperation
+from duolog_protocol.broker.cluster_messages import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    DescribeTopicPartitionsRequest,
+    TopicName,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_registry.schemas import Json
 from duolog_registry.store import TOPIC as SCHEMAS_TOPIC
 
 from .calls import INT32_MAX, Call, Change, Handler
 from .monitor import Monitor
 from .overview import partition_fields
+
+_PARTITIONS_PER_PAGE: Final = 2000
 
 
 def _summaries(
@@ -141,6 +149,21 @@ async def _producers(call: Call, topic: TopicInfo) -> list[Json]:
     return sorted(rows, key=lambda each: -each["time"])
 
 
+async def _denied(call: Call) -> list[str]:
+    """Return the operations that the user may not use on the topic `name`, or on any (KIP-430)."""
+    name = call.get("name", str)
+    wanted = (TopicName(name),) if name else ()
+    request = DescribeTopicPartitionsRequest(wanted, _PARTITIONS_PER_PAGE, None)
+    with contextlib.suppress(Error):  # if the brokers don't tell, the buttons stay
+        page = await call.brokers.cluster.call_any(DESCRIBE_TOPIC_PARTITIONS, request)
+        allowed = [x.topic_authorized_operations for x in page.topics if not x.error_code]
+        if any(x.error_code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED for x in page.topics):
+            allowed = [0]
+        if allowed and min(allowed) >= 0 and (name or page.next_cursor is None):
+            return [op.name for op in AclOperation if not any(x >> op & 1 for x in allowed)]
+    return []
+
+
 async def _broker(call: Call) -> Any:
     (settings,) = (await call.brokers.describe_broker_configs(call.number("id"))).values()
     return [{"name": name, **each._asdict()} for name, each in settings.items()]
@@ -191,9 +214,13 @@ async def _empty(call: Call) -> ChangePlan:
     if chosen != -1 and chosen not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
     partitions = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
-    before = await call.exact_offsets(
-        partial(offsets_at, call.brokers, partitions, OffsetSpec.LATEST)
-    )
+
+    async def read_ends() -> Offsets:
+        queries = dict.fromkeys(partitions, OffsetSpec.LATEST)
+        ends = await call.brokers.list_offsets(queries, timeout=ANSWER_SECONDS)
+        return {tp: end.offset for tp, end in ends.items()}
+
+    before = await call.exact_offsets(read_ends)
     return await plan_purge(call.brokers, before, schemas=await _stored_schemas(call, [topic.name]))
 
 
@@ -201,6 +228,7 @@ READS: Final[dict[str, Handler]] = {
     "topics": _topics,
     "topic": _topic,
     "refusals": _refusals,
+    "denied": _denied,
     "broker": _broker,
 }
 CHANGES: Final = {

@@ -157,7 +157,17 @@ def test_each_route_has_a_dialog():
     assert {dialog.route for dialog in DIALOGS} == CHANGES.keys()
 
 
-@pytest.mark.parametrize("dialog", DIALOGS, ids=lambda each: f"{each.route} {each.buttons}")
+def case_of(dialog):
+    """CI tries one dialog for each source of a fingerprint: a page, and a plan."""
+    marks = (
+        ()
+        if dialog.route in ("topic/grow", "schema/level")
+        else (pytest.mark.long, pytest.mark.costly)
+    )
+    return pytest.param(dialog, id=f"{dialog.route} {dialog.buttons}", marks=marks)
+
+
+@pytest.mark.parametrize("dialog", [case_of(dialog) for dialog in DIALOGS])
 def test_a_dialog_changes_its_target_and_no_namesake(page, operator, dialog):
     if dialog.route == "transaction/abort":
         operator.begin_transaction()

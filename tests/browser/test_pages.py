@@ -261,7 +261,7 @@ def test_an_outage_is_shown_although_the_metadata_stands_still(page):
 
         shows(page, "9 of 9 partitions can't take writes with acks=all, and 3 can't be read")
         shows(page, "Outage", "#side a.bad")
-        shows(page, "stopped answering", ".timeline")
+        shows(page, "Broker 1002 went down", ".timeline")
         first = page.locator(".cause").first
         expect(first.locator("dt")).to_have_text(["Cause", "Effect", "Remedy", "Command"])
         assert first.bounding_box()["y"] < page.locator(".stats").bounding_box()["y"]
@@ -325,7 +325,6 @@ def test_a_visitor_breaks_the_cluster_and_watches_it_heal(page):
 def test_a_znode_of_the_brokers_needs_its_typed_path(page):
     page.goto("/znodes?path=/brokers/topics")
     press(page, "Delete znode")
-    press(page, "Delete")
     shows(page, "The brokers keep their metadata", DIALOG)
     page.get_by_label("Type /brokers/topics to confirm").fill("yes")
     press(page, "Delete")

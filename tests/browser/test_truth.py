@@ -296,7 +296,9 @@ def test_the_overview_tells_what_a_lost_quorum_did(page):
 
         after = http.post("/api/overview", {})
         texts = [event["text"] for event in after["events"]]
-        assert not [text for text in texts if "went down" in text]
+        deaths = sorted(text for text in texts if "went down" in text)
+        assert deaths == sorted(f"{server['name']} went down" for server in followers), texts
+        assert any("lost its majority" in text for text in texts)
         for server in followers:
             newest = next(text for text in texts if text.startswith(server["name"]))
             assert re.search("is now (leader|follower)", newest), texts

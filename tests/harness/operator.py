@@ -4,6 +4,7 @@ import io
 import json
 import shlex
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 
 from duolog import (
@@ -46,6 +47,7 @@ def plan(*partitions):
 
 FILES = {
     "lines": "1\n2\n3\n",
+    "expired.jsonl": '{"value": "x", "timestamp": 1000000000000}',
     "password": "green-tea",
     "text.avsc": '"string"',
     "number.avsc": '"long"',
@@ -116,14 +118,18 @@ class Operator:
                 answer = self.http.apply(route, values, answer)
             assert self.http.response.status < 500, answer
             return self.http.response.status == 200, answer
-        with redirect_stdout(text_stream()) as out, redirect_stderr(text_stream()) as errors:
-            status = main(shlex.split(line))
+        with (
+            redirect_stdout(text_stream()) as out,
+            redirect_stderr(text_stream()) as errors,
+            ThreadPoolExecutor() as pool,  # Playwright occupies this thread's event loop
+        ):
+            status = pool.submit(main, shlex.split(line)).result()
         return status == 0, (out.buffer.getvalue() + errors.buffer.getvalue()).decode()
 
     def state(self):
         """Return all that a change could destroy."""
         admin, found = self.admin, {}
-        names = admin.list_topics()
+        names = sorted(self.zk.get_children("/brokers/topics"))  # a broker's list can lag
         settings = admin.describe_configs(names)
         for topic in admin.describe_topics(names, from_controller=True):
             found["topic", topic.name] = topic.topic_id, [x.replicas for x in topic.partitions]

@@ -199,5 +199,5 @@ async def wrong_pages(flags: Sequence[str], login: dict[str, str] | None = None)
 
 
 def _has_reason(text: str) -> bool:
-    words = ("does not offer", "authoriz", "acl", "only kbroker", "is not running")
+    words = ("does not offer", "authoriz", "acl", "only kbroker", "is not registered")
     return any(each in text.lower() for each in words)

@@ -12,6 +12,7 @@ import contextlib
 import itertools
 import socket
 from collections.abc import Sequence
+from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
@@ -23,7 +24,7 @@ from duolog_runtime.net.name_lookup import require_well_formed
 from zkserver.storage.file_header import GROWTH_GUIDE
 from zkserver.zab.members import Member, parse_config
 
-from .zk_words import Reach, ServerState, ask, fields_of
+from .zk_words import Reach, ServerState, ask, fields_of, state_of
 
 CONFIG_PATH: Final = "/zookeeper/config"
 Address = tuple[str, int]
@@ -103,8 +104,7 @@ async def _affiliation(state: ServerState, timeout: float, client: dict[str, Any
 
     listed = None
     if state.role != "standalone":
-        with contextlib.suppress(TimeoutError):
-            listed = await asyncio.wait_for(read_members(address, timeout, client), timeout)
+        listed = await read_members(address, timeout, client)
     members = listed.members if listed else ()
     peers = {(member.server_id, member.host, member.peer_port) for member in members}
     return _Affiliation(state, aliases, all(place), facts.get("ensemble_id", ""), peers)
@@ -121,6 +121,94 @@ async def resolve(address: Address) -> set[tuple[Any, ...]]:
     return {address}
 
 
+async def locate_members(
+    given: Sequence[Address], timeout: float, client: dict[str, Any]
+) -> tuple[list[ServerState], EnsembleMembers | None, list[tuple[Address, Member | None]]]:
+    """Return the states of the given servers, their ensemble's members, and all addresses.
+
+    There are no addresses unless a given server serves in an ensemble.
+    """
+    tls = client.get("ssl_context")
+    found, given = None, list(dict.fromkeys(given))
+    first = await asyncio.gather(*(state_of(*each, timeout, tls) for each in given))
+    sources = [
+        address
+        for address, state in zip(given, first, strict=True)
+        if state.role not in ("", "standalone")
+    ]
+    if not sources:
+        return first, None, []
+    for address in sources:
+        if found is None:
+            found = await read_members(address, timeout, client)
+    if found is not None and not any(each.client_address[1] for each in found.members):
+        down = [each for each, state in zip(given, first, strict=True) if not state.role]
+        found = await _with_client_addresses(found, sources, down, timeout, tls)
+    unmatched = {each: await resolve(each) for each in given}
+    wanted: list[tuple[Address, Member | None]] = []
+    for member in found.members if found is not None else ():
+        address = member.client_address
+        resolved = await resolve(address)
+        known = [each for each in unmatched if resolved & unmatched[each]]
+        for each in known:
+            del unmatched[each]
+        wanted.append((known[0] if known else address, member))
+    wanted += [(each, None) for each in unmatched]
+    return first, found, wanted
+
+
+async def _with_client_addresses(
+    listed: EnsembleMembers,
+    serving: Sequence[Address],
+    down: Sequence[Address],
+    timeout: float,
+    tls: SSLContext | None,
+) -> EnsembleMembers | None:
+    """Locate members that are listed without client ports; None if a running one may be missed.
+
+    `serving` and `down` are the addresses that the user has given.
+    """
+    addresses: dict[int, Address] = {}
+    port = 0
+    for address in serving:
+        if identity := await _identity(address, timeout, tls):
+            server_id, port = identity
+            addresses[server_id] = address
+    if not addresses:
+        return None
+    missing = [each for each in listed.members if each.server_id not in addresses]
+    if len(missing) == len(down) == 1:
+        addresses[missing[0].server_id] = down[0]
+    elif missing and await _use_one_port(listed.members, port, timeout, tls):
+        addresses |= {each.server_id: (each.host, port) for each in missing}
+    elif len(missing) > len(down):
+        return None
+    members = []
+    for each in listed.members:
+        host, port = addresses.get(each.server_id, each.client_address)
+        members.append(each._replace(client_host=host, client_port=port))
+    return listed._replace(members=tuple(members))
+
+
+async def _use_one_port(
+    members: Sequence[Member], port: int, timeout: float, tls: SSLContext | None
+) -> bool:
+    """Return whether most members answer at this port of their own host."""
+    found = await asyncio.gather(*(_identity((each.host, port), timeout, tls) for each in members))
+    matches = [x == (each.server_id, port) for each, x in zip(members, found, strict=True)]
+    return sum(matches) > len(members) // 2
+
+
+async def _identity(
+    address: Address, timeout: float, tls: SSLContext | None
+) -> tuple[int, int] | None:
+    """Return the id of a server and the port on which it listens, if it reports them."""
+    with contextlib.suppress(OSError, KeyError, ValueError):
+        settings = fields_of(await ask(*address, "conf", timeout, tls=tls), "=")
+        return int(settings["serverId"]), int(settings["clientPort"])
+    return None
+
+
 async def read_members(
     address: Address, timeout: float, client: dict[str, Any]
 ) -> EnsembleMembers | None:
@@ -130,10 +218,16 @@ async def read_members(
         answer = await ask(host, port, "conf", timeout, tls=client.get("ssl_context"))
         if text := answer.partition("membership: \n")[2]:
             return _parsed(text.strip().encode())
-    with contextlib.suppress(Error):
-        client = {"client_name": COMMAND_CLIENT_NAME} | client
-        async with ZkClient(join_address(host, port), **client) as zk:
-            return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
+
+    # A server without a quorum neither opens nor closes a session.
+    client = {"client_name": COMMAND_CLIENT_NAME} | client
+    zk = ZkClient(join_address(host, port), **client)
+    with contextlib.suppress(Error, TimeoutError):
+        try:
+            async with asyncio.timeout(timeout), zk:
+                return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
+        finally:
+            zk.abandon()
     return None
 
 

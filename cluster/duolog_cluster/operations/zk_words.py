@@ -61,6 +61,8 @@ class ServerState(NamedTuple):
     """Conditions that do not stop clients yet. Each text continues the name of the server."""
     foreign_histories: tuple[str, ...] = ()
     """Set-aside folders with a history that the server's ensemble does not share."""
+    has_exited: bool = False
+    """Whether its port refuses connections. A timeout may only be a pause or a cut."""
 
     def foreign_history_notes(self) -> list[str]:
         """Explain each foreign history. Each text continues the name of the server."""
@@ -133,7 +135,10 @@ async def state_of(
         return ServerState(address, Reach.UNREACHABLE, problem=f"no answer in {timeout:g} s")
     except OSError as error:
         problem = error.strerror or str(error) or type(error).__name__
-        return ServerState(address, Reach.UNREACHABLE, problem=problem.lower())
+        has_exited = isinstance(error, ConnectionRefusedError)
+        return ServerState(
+            address, Reach.UNREACHABLE, problem=problem.lower(), has_exited=has_exited
+        )
     zxid, role = _number(general.get("Zxid", "0")), general.get("Mode", "")
     return ServerState(
         address,

@@ -1,7 +1,8 @@
 // Chooses the view for the URL, keeps its data current, and draws the frame around it.
 //
 // A view is a function of the URL's parameters and a signal that ends with the view. It returns
-// { title, parent, load(), render(data), actions(data), interval }.
+// { title, parent, load(), render(data), actions(data), interval, topic }. The permissions on that topic, or on all with "",
+// decide about its buttons.
 
 import { h, patch } from "./dom.js";
 import { counted, sentence } from "./format.js";
@@ -36,7 +37,8 @@ function open() {
   if (session.needsLogin) return showLogin();
   const ending = new AbortController();
   const view = VIEWS[here().slice(1)](parameters(), ending.signal);
-  shown = { view, ending, loads: 0 };
+  const denied = session.user && "topic" in view ? api("denied", { name: view.topic }).catch(() => []) : [];
+  shown = { view, ending, denied, loads: 0 };
   document.title = `${view.title} · duolog`;
   draw();
   load().then(() => {
@@ -53,6 +55,8 @@ async function load() {
   const show = (result) => isCurrent() && Object.assign(own, result) && draw();
   const silence = setTimeout(show, SILENCE_MS, { error: { status: 0, message: "There is no answer yet." } });
   const result = await own.view.load().then((data) => ({ data, error: null }), (error) => ({ error }));
+  const denied = await own.denied;
+  if (own === shown) session.denied = denied;
   clearTimeout(silence);
   setTimeout(() => isCurrent() && !document.hidden && load(), result.data?.interval ?? own.view.interval ?? 1000);
   show(result);

@@ -55,22 +55,22 @@ export class Consent {
  * Opens the dialog of a route. `target` and the values of `fields`, as `prepare` converts them, are its arguments.
  *
  * `seen` is the fingerprint of what the page shows, or "" if the change creates something. The dialog asks for
- * its plan before it opens if there is no such fingerprint, or nothing to enter.
+ * its plan before it opens if there is no such fingerprint, nothing to enter, or `isPlannedAtOnce`. With `hasPreview`,
+ * its button says Preview until a plan is shown. `details` draws a plan's details, and `then` gets the result.
  */
 export async function change(title, verb, route, options) {
   const { target = {}, fields, seen, style, details, prepare = (values) => values, onConflict, then } = options;
   const consent = new Consent(seen, details);
+  let problem = null;
   if (seen === undefined || !fields || options.isPlannedAtOnce) {
     if (isOpening) return null;
     isOpening = true;
-    try {
-      consent.show(await api(`plan/${route}`, { ...target, fingerprint: seen }));
-    } catch (error) {
-      const element = modal(title, h(".notice.bad", sentence(error.message)), h("footer", button("Close", () => element.close())));
-      return null;
-    } finally {
-      isOpening = false;
-    }
+    await api(`plan/${route}`, { ...target, fingerprint: seen }).then((plan) => consent.show(plan), (error) => (problem = sentence(error.message)));
+    isOpening = false;
+  }
+  if (problem && !options.isPlannedAtOnce) {
+    const element = modal(title, h(".notice.bad", problem), h("footer", button("Close", () => element.close())));
+    return null;
   }
 
   const element = dialog(title, verb, fields, async (values) => {
@@ -84,6 +84,7 @@ export async function change(title, verb, route, options) {
   const label = () => (element.querySelector("footer > :last-child").textContent = options.hasPreview && !consent.plan ? "Preview" : verb);
   label();
   element.querySelector(".fields").addEventListener("input", () => (consent.clear(), label())); // other values have another plan
+  element.querySelector("[role=alert]").textContent = problem; // other values may avoid it
   element.querySelector("input, textarea, select, button").focus();
   return element;
 }

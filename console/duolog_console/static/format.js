@@ -6,6 +6,7 @@ const NONE = "–";
 const BOUNDS = { "<=": "≤ ", ">=": "≥ ", "~": "≈ " };
 export const MAX_COLOURED = 50_000; // colours need an element for each token
 export const MAX_DEPTH = 40;
+const OPENERS = /^(the|this|a|an|no|all|you|invalid|unknown|cannot|brokers?|topics?|partitions?|groups?|subject|user|record) /;
 const exact = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
 
@@ -14,7 +15,9 @@ export const number = (value) => (value == null ? NONE : exact.format(value >= 1
 export const estimate = (value, bound) => (value == null ? NONE : (BOUNDS[bound] ?? "") + number(value));
 export const compact = (value) => short.format(value);
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
-export const sentence = (text) => text.replace(/^(?!zk)./, (first) => first.toUpperCase());
+export const capitalized = (text) => text.replace(/^./, (first) => first.toUpperCase());
+/** Capitalises a message only if its first word can't be a name, such as that of a topic or a setting. */
+export const sentence = (text) => (OPENERS.test(text) ? capitalized(text) : text);
 
 /** Shows the parts of a text that stand in backticks as code. */
 export const prose = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));

@@ -36,7 +36,10 @@ export function toast(text) {
 
 export function modal(title, ...body) {
   const element = h("dialog", { "aria-label": title }, h("h2", title), body);
-  element.onclose = () => element.remove();
+  element.onclose = () => {
+    element.remove();
+    if (document.activeElement === document.body) document.getElementById("main").focus({ preventScroll: true }); // its opener is gone
+  };
   document.body.append(element);
   element.showModal();
   return element;

@@ -1,6 +1,6 @@
 // The state that all views share: the URL, the session, and requests to the server.
 
-export const session = { user: null, needsLogin: false, isReadOnly: false };
+export const session = { user: null, needsLogin: false, isReadOnly: false, denied: [] };
 
 const signal = (name) => dispatchEvent(new Event(name));
 export const redraw = () => signal("redraw");

@@ -30,8 +30,9 @@ export const badge = (text, tone = "") => h(`span.badge.${tone}`, text);
 export const link = (text, path, values) => h("a", { href: url(path, values) }, text);
 export const topicLink = (name) => link(name, "/topic", { name });
 export const button = (text, onclick, style = "") => h(`button.${style}`, { type: "button", onclick }, text);
-/** A button that changes something; a read-only console has none. */
-export const action = (...values) => !session.isReadOnly && button(...values);
+/** A button that changes something. A read-only console has none, nor a user who lacks the ACL's `operation`. */
+export const action = (text, onclick, style = "", operation = "") =>
+  !session.isReadOnly && !session.denied.includes(operation) && button(text, onclick, style);
 export const empty = (title, text, symbol = "empty") => h(".empty", icon(symbol), h("h3", title), h("p", text));
 export const loading = () => h(".loading", { role: "status", "aria-label": "Loading" }, h("i"), h("i"), h("i"));
 export const facts = (entries) => h("dl.facts", entries.map(([name, value]) => [h("dt", name), h("dd", value)]));

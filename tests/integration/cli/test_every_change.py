@@ -289,6 +289,8 @@ SHORT = "-c retention.ms=1"
 NAMESAKES = {
     "topic create": Stale("topic create c __share_group_state", ("topic create c",)),
     "topic alter": Stale(f"topic alter a {SHORT}", NEW_TOPIC),
+    "topic copy": Stale("topic copy a _state", new_topic("_state")),
+    "produce": Stale("produce a -J expired.jsonl", NEW_TOPIC),
     "topic delete": Stale("topic delete --match a", NEW_TOPIC),
     "topic delete-records": Stale("topic delete-records a --all", NEW_TOPIC),
     "group reset-offsets": Stale("group reset-offsets g --to-latest", NEW_GROUP),
@@ -321,7 +323,7 @@ NAMESAKES = {
     for route in routes.split()
 }
 """Each change that shows a plan, with the commands that replace its target before the consent."""
-WITHOUT_TARGET = {"acl/create", "produce", "topic copy"}
+WITHOUT_TARGET = {"acl/create"}
 """An ACL is only its fields, and may name topics and users that don't exist."""
 
 

@@ -92,6 +92,8 @@ async def test_previews_and_progress_do_not_count_the_gap(duolog, monkeypatch):
     assert "has up to 2 records" in str(await duolog.try_("topic", "copy", "u", "t", "--dry-run"))
     compaction = await duolog.try_("topic", "alter", "t", "-c", "cleanup.policy=compact")
     assert "which has 2 records" in str(compaction)
+    (row,) = json.loads(await duolog("topic", "delete-records", "t", "--all", "--json"))
+    assert row["deleted"] == 2
 
     def use_console():
         addresses = {"bootstrap_servers": duolog.cluster.bootstrap_servers, "zookeeper": ""}

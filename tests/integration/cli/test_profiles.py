@@ -217,3 +217,12 @@ def test_an_option_in_seconds_takes_a_duration(capsys):
     with pytest.raises(SystemExit):
         parse(["health", "--wait", "soon"])
     assert "'soon' must be a number of seconds, or a duration" in capsys.readouterr().err
+
+
+def test_other_brokers_do_not_inherit_the_old_zkservers(capsys):
+    change = ["profile", "set", "work"]
+    assert main([*change, "-b", "old:1", "-z", "old:2"]) == 0
+    assert main([*change, "-b", "old:1,old:3"]) == 0
+    assert main([*change, "-b", "new:1"]) == 2
+    assert "still has -z old:2" in capsys.readouterr().err
+    assert main([*change, "-b", "new:1", "-z", ""]) == 0

@@ -6,10 +6,10 @@ from duolog_cluster.operations.health.availability import Partition
 from duolog_cluster.operations.health.state import ClusterState
 from duolog_cluster.operations.layouts import LatestLayout
 from duolog_cluster.operations.samples import NO_BROKER_CONTROLS, Layout
-from duolog_console.timeline import BrokerHistory, EnsembleHistory, Reading, Timeline
+from duolog_console.timeline import BrokerHistory, Contact, EnsembleHistory, Reading, Timeline
 
 ALL = (1, 2, 3)
-ROLES = {"L": "leader", "F": "follower", "-": "not serving", "x": "unreachable"}
+ROLES = {"L": "leader", "F": "follower", "-": "not serving", "x": "unreachable", "?": "unreachable"}
 
 
 def layout(*, live=ALL, controller=1, leader=1, epoch=0, isr=ALL, topics="t"):
@@ -81,7 +81,10 @@ def told(history_class, states):
     timeline = Timeline()
     history = history_class(timeline)
     for at, state in enumerate(states):
-        history.note(state, Reading(at * 300, at * 300))
+        if type(state) is tuple:
+            history.note_contact(*state, at * 300)
+        else:
+            history.note(state, Reading(at * 300, at * 300))
     return [entry["text"] for entry in reversed(timeline.entries)]
 
 
@@ -94,7 +97,10 @@ def test_the_failover_of_a_killed_controller_is_one_entry():
         layout(controller=3, leader=2),
         layout(controller=3),
     ]
-    assert told(BrokerHistory, states[:2]) == ["Broker 1 went down. No broker leads partition t-0"]
+    assert told(BrokerHistory, states[:2]) == [
+        "Broker 1 left the cluster. No broker leads partition t-0"
+    ]
+    states.insert(3, (1, Contact.REFUSES))
     assert told(BrokerHistory, states) == [
         "Broker 1 went down. Broker 2 now leads partition t-0, at most 0.6 s after the cluster "
         "noticed. Broker 3 became the controller",
@@ -106,6 +112,7 @@ def test_the_failover_of_a_killed_controller_is_one_entry():
 
 def test_a_broker_that_hands_over_before_it_leaves_has_one_entry():
     states = [layout(leader=3), layout(isr=(1, 2)), layout(live=(1, 2), isr=(1, 2))]
+    states.append((3, Contact.REFUSES))
     (entry,) = told(BrokerHistory, states)
     assert entry.startswith("Broker 3 went down. Broker 1 now leads partition t-0, at most 0.3 s")
 
@@ -118,7 +125,13 @@ def ensemble_entries(*readings):
 
     def server(number, letter, epoch):
         state = {"role": ROLES[letter], "serves": letter in "LF", "epoch": int(epoch)}
-        return {"name": f"zkserver {number}", "address": str(number), **state}
+        return {
+            "name": f"zkserver {number}",
+            "address": str(number),
+            "isVoter": True,
+            "hasExited": letter == "x",
+            **state,
+        }
 
     states = [[server(n, text[n - 1], text[3]) for n in ALL] for text in readings]
     return told(EnsembleHistory, states)
@@ -133,11 +146,11 @@ def test_an_election_is_one_entry():
 
 def test_other_changes_of_an_ensemble_are_no_election():
     assert ensemble_entries("FFL1", "xFL1", "xx-1") == [
-        "zkserver 1 is now unreachable",
-        "zkserver 3 stepped down. No zkserver is known to lead",
-        "zkserver 2 is now unreachable",
+        "zkserver 1 went down",
+        "zkserver 3 lost its majority. No zkserver is known to lead",
+        "zkserver 2 went down",
     ]
     assert ensemble_entries("FFL1", "-FL1", "-FL1") == ["zkserver 1 is now not serving"]
-    assert ensemble_entries("FFL1", "FFx1", "FFL1") == [
+    assert ensemble_entries("FFL1", "FF?1", "FFL1") == [
         "zkserver 3 did not answer for up to 0.6 s, but still leads"
     ]

@@ -34,7 +34,7 @@ from ...operations.samples import calls_of
 from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ...operations.topic_settings import read_topic_settings
 from ..common import add_bootstrap, parser, run_async, sentence, table
-from ..common.consent import add_consent, carry_out, print_next_step
+from ..common.consent import add_consent, add_fingerprint, carry_out, print_next_step
 from ..common.notices import say, warn
 from ..common.waiting import admin_of
 from ..output import print_line
@@ -79,6 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     restore.add_argument(
         "--execute", action="store_true", help="restore the records instead of only counting them"
     )
+    add_fingerprint(restore)
     restore.set_defaults(action=_restore)
     read = subcommand(
         "read",
@@ -178,7 +179,8 @@ def _restore_of(admin: Admin, options: argparse.Namespace, copy: SetAsideCopy) -
 async def _restore(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         if options.execute:
-            await carry_out(partial(_plan_restore, admin, options), is_confirmed=options.yes)
+            make_plan = partial(_plan_restore, admin, options)
+            await carry_out(make_plan, is_confirmed=options.yes, previewed=options.fingerprint)
         else:
             await _plan_restore(admin, options)
 
@@ -210,6 +212,8 @@ async def _plan_restore(admin: Brokers, options: argparse.Namespace) -> ChangePl
         for loss in plan.losses:
             warn(loss)
         _report(options, copy, preview)
+        names = [str(options.broker), copy.name]
+        print_next_step("restore them", "aside restore --execute", names, plan)
     return plan
 
 
@@ -227,8 +231,6 @@ def _report(options: argparse.Namespace, copy: SetAsideCopy, restore: Restore) -
     if options.execute:
         deletion = duolog("aside delete", options.broker, copy.name, risk="this cannot be undone")
         print_line(f"the copy is kept until you run {rendered(deletion)}")
-    else:
-        print_next_step("restore them", "aside restore --execute", [str(options.broker), copy.name])
 
 
 async def _delete(options: argparse.Namespace) -> None:

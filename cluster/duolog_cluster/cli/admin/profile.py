@@ -82,6 +82,7 @@ def _set(options: argparse.Namespace, profiles: Profiles) -> None:
             f"invalid profile name {options.name!r}: use only letters, digits, '.', '_' and '-'",
         )
     profile = profiles.by_name.setdefault(options.name, {})
+    _require_one_cluster(options, profile)
     for key in KEYS:
         if value := getattr(options, key):
             if key in FILES and not os.path.isfile(value):
@@ -97,6 +98,21 @@ def _set(options: argparse.Namespace, profiles: Profiles) -> None:
     if "@" in (options.registry or ""):
         say("the file now contains the registry's password; only you can read it")
     print(f"stored {options.name} in {path_of_profiles()}")
+
+
+def _require_one_cluster(options: argparse.Namespace, profile: dict[str, str]) -> None:
+    """Refuse to replace all brokers and keep other addresses, which may be the old cluster's."""
+    old, new = profile.get("bootstrap_servers"), options.bootstrap_servers
+    if not (old and new) or set(old.split(",")) & set(new.split(",")):
+        return
+    for flag, key in ("-z", "zookeeper"), ("-r", "registry"):
+        if key in profile and getattr(options, key) is None:
+            rule = (
+                f"profile {options.name!r} gets other brokers, but still has {flag} "
+                f"{without_password(profile[key])}: repeat that address to keep it, give the new "
+                f"one, or remove it with {flag} ''"
+            )
+            raise UsageError("-b", new, rule)
 
 
 def _list(options: argparse.Namespace, profiles: Profiles) -> None:

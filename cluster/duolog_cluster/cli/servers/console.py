@@ -8,20 +8,17 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog.zk.pure.session import parse_hosts
 from duolog_protocol.remedies import SOME_ADDRESS, Context
 
 from ...extras import require
-from ...operations.health.zkservers import observe_zkserver
 from ...operations.server_controls import ServerControls
-from ...operations.zk_words import Reach
 from ...security.logins import Source, zk_arguments
 from ..common import add_zookeeper, parser
 from ..common.credentials import ConnectionOptions
 from ..common.profiles import Fallback
-from ..zk.status import look
 from . import registry
 from .web_servers import Server, WebOptions, add_server_options, serve, settings_of, started
 
@@ -75,31 +72,12 @@ def server_of(options: ConsoleOptions, controls: ServerControls | None = None) -
     # The flags for TLS describe the brokers; only the file has settings for the zkservers.
     login = zk_arguments(Source(options.web.connection.file, {}), Source({}, {}))
 
-    async def read_zkservers() -> list[dict[str, Any]]:
-        ensemble = await look(addresses, 1, login | {"session_timeout": 4})
-        members = enumerate((server.member for server in ensemble.servers), 1)
-        names = [f"zkserver {member.server_id if member else at}" for at, member in members]
-        return [
-            {
-                "name": name,
-                "observations": observe_zkserver(state, name),
-                "address": state.address,
-                "role": state.role or state.reach.value,
-                "serves": state.reach in (Reach.SERVING, Reach.SILENT),
-                "zxid": hex(state.zxid),
-                "epoch": state.epoch,
-                "clients": state.clients,
-                "warnings": state.warnings,
-                "problem": state.problem if state.reach is Reach.SERVING else "",
-            }
-            for name, (state, _) in zip(names, ensemble.servers, strict=True)
-        ]
-
     zk = {"hosts": hosts, "ssl_context": login.get("ssl_context"), "client_name": "duolog-console"}
     server: Server = import_module("duolog_console.server").serving(
         *settings_of(options.web),
         zk,
-        read_zkservers,
+        addresses,
+        login,
         is_read_only=options.is_read_only,
         context=Context(
             ("-b", options.web.connection.bootstrap_servers), ("-z", hosts or SOME_ADDRESS)

@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Callable, Sequence
-from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
@@ -33,16 +32,13 @@ from ...operations.zk_ensembles import (
     Address,
     EnsembleMembers,
     find_separation,
-    read_members,
-    resolve,
+    locate_members,
 )
 from ...operations.zk_verification import Verification, verify_trees
 from ...operations.zk_words import (
     WORD_SECONDS,
     Reach,
     ServerState,
-    ask,
-    fields_of,
     state_of,
 )
 from ..common import sentence, table
@@ -210,87 +206,13 @@ async def look(given: Sequence[Address], timeout: float, client: dict[str, Any])
 
     The second query makes their zxids comparable. `client` has arguments of `ZkClient`.
     """
-    tls = client.get("ssl_context")
-    found, given = None, list(dict.fromkeys(given))
-    first = await asyncio.gather(*(state_of(*each, timeout, tls) for each in given))
-    sources = [
-        address
-        for address, state in zip(given, first, strict=True)
-        if state.role not in ("", "standalone")
-    ]
-    if not sources:  # a second query could find a quorum whose members were never read
+    first, found, wanted = await locate_members(given, timeout, client)
+    if not wanted:  # a second query could find a quorum whose members were never read
         return Ensemble([Server(state, None) for state in first], None)
-    for address in sources:
-        if found is None:
-            found = await read_members(address, timeout, client)
-    if found is not None and not any(each.client_address[1] for each in found.members):
-        down = [each for each, state in zip(given, first, strict=True) if not state.role]
-        found = await _with_client_addresses(found, sources, down, timeout, tls)
-    unmatched = {each: await resolve(each) for each in given}
-    wanted: list[tuple[Address, Member | None]] = []
-    for member in found.members if found is not None else ():
-        address = member.client_address
-        resolved = await resolve(address)
-        known = [each for each in unmatched if resolved & unmatched[each]]
-        for each in known:
-            del unmatched[each]
-        wanted.append((known[0] if known else address, member))
-    wanted += [(each, None) for each in unmatched]
+    tls = client.get("ssl_context")
     states = await asyncio.gather(*(state_of(*each, timeout, tls) for each, _ in wanted))
     servers = [Server(state, member) for state, (_, member) in zip(states, wanted, strict=True)]
     return Ensemble(servers, found)
-
-
-async def _with_client_addresses(
-    listed: EnsembleMembers,
-    serving: Sequence[Address],
-    down: Sequence[Address],
-    timeout: float,
-    tls: SSLContext | None,
-) -> EnsembleMembers | None:
-    """Locate members that are listed without client ports; None if a running one may be missed.
-
-    `serving` and `down` are the addresses that the user has given.
-    """
-    addresses: dict[int, Address] = {}
-    port = 0
-    for address in serving:
-        if identity := await _identity(address, timeout, tls):
-            server_id, port = identity
-            addresses[server_id] = address
-    if not addresses:
-        return None
-    missing = [each for each in listed.members if each.server_id not in addresses]
-    if len(missing) == len(down) == 1:
-        addresses[missing[0].server_id] = down[0]
-    elif missing and await _use_one_port(listed.members, port, timeout, tls):
-        addresses |= {each.server_id: (each.host, port) for each in missing}
-    elif len(missing) > len(down):
-        return None
-    members = []
-    for each in listed.members:
-        host, port = addresses.get(each.server_id, each.client_address)
-        members.append(each._replace(client_host=host, client_port=port))
-    return listed._replace(members=tuple(members))
-
-
-async def _use_one_port(
-    members: Sequence[Member], port: int, timeout: float, tls: SSLContext | None
-) -> bool:
-    """Return whether most members answer at this port of their own host."""
-    found = await asyncio.gather(*(_identity((each.host, port), timeout, tls) for each in members))
-    matches = [x == (each.server_id, port) for each, x in zip(members, found, strict=True)]
-    return sum(matches) > len(members) // 2
-
-
-async def _identity(
-    address: Address, timeout: float, tls: SSLContext | None
-) -> tuple[int, int] | None:
-    """Return the id of a server and the port on which it listens, if it reports them."""
-    with contextlib.suppress(OSError, KeyError, ValueError):
-        settings = fields_of(await ask(*address, "conf", timeout, tls=tls), "=")
-        return int(settings["serverId"]), int(settings["clientPort"])
-    return None
 
 
 def _text(ensemble: Ensemble, separation: str, verification: Verification | None) -> str:

@@ -301,7 +301,10 @@ def _report(group: GroupDescription, committed: Offsets, layout: Layout) -> Grou
     for member in group.members:
         topics.update(member.topics)
     every = {*committed, *owners}
-    for name in topics & layout.topics.keys():
+
+    # Without members, only its commits show which topics a group reads.
+    read = topics if group.members else {tp.topic for tp in committed}
+    for name in read & layout.topics.keys():
         every.update(TopicPartition(name, number) for number in layout.topics[name].partitions)
     partitions = [PartitionProgress(tp, committed.get(tp), owners.get(tp)) for tp in sorted(every)]
     return GroupReport(group, partitions, topics)

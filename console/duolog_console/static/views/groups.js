@@ -3,7 +3,7 @@
 import { change, remove } from "../changes.js";
 import { chart, sparkline } from "../charts.js";
 import { h } from "../dom.js";
-import { counted, duration, estimate, isUtc, number, parseTime, prose, sentence } from "../format.js";
+import { capitalized, counted, duration, estimate, isUtc, number, parseTime, prose } from "../format.js";
 import { input, select } from "../forms.js";
 import { api, go } from "../page.js";
 import {
@@ -19,7 +19,7 @@ const TARGETS = [
 export const groupLink = (name) => link(name, "/group", { name });
 export const stateBadge = (state) => badge(state, { Stable: "", Empty: "" }[state] ?? "warn");
 const toneOf = ({ status, is_warning }) => (is_warning ? "bad" : { "caught-up": "good", active: "good", "no-members": "" }[status] ?? "info");
-const statusBadge = (row) => badge(sentence(row.status.replaceAll("-", " ")), toneOf(row));
+const statusBadge = (row) => badge(capitalized(row.status.replaceAll("-", " ")), toneOf(row));
 export const statusColumn = column("Status", "status", (_, row) => [statusBadge(row), row.is_warning && h("small.roomy", row.evidence)]);
 export const finding = (each, tone) => h(`.notice.finding.${tone}`, each.evidence, h("small", prose(each.remedy)));
 
@@ -79,7 +79,7 @@ export const group = ({ name = "" }) => ({
     const committers = [column("Last commit", "age_ms", ago), sender];
     const changes = [
       column("When", "age_ms", ago), sender,
-      column("Reason", "reason", (text, row) => [sentence(text), row.has_returned && h("small", "The same process came back.")]),
+      column("Reason", "reason", (text, row) => [capitalized(text), row.has_returned && h("small", "The same process came back.")]),
     ];
     const age = (row) => row.age_ms ?? Number.MAX_SAFE_INTEGER;
     const history = [...data.changes ?? [], ...data.offset_events].toReversed().toSorted((a, b) => age(a) - age(b));
@@ -103,7 +103,7 @@ function reset(name, { partitions, members }, chosen = {}) {
     h(".row", select("Topic", "topic", topics, chosen.topic),
       input("Partition", "partition", { type: "number", min: 0, value: chosen.partition, placeholder: "All" })),
     select("Reset to", "to", TARGETS),
-    types[to] && input(to === "time" ? `Time (${isUtc() ? "UTC" : "local"})` : sentence(to), to, { type: types[to], step: 1, required: true }),
+    types[to] && input(to === "time" ? `Time (${isUtc() ? "UTC" : "local"})` : capitalized(to), to, { type: types[to], step: 1, required: true }),
   ];
   const columns = [
     column("Topic", "topic"), numeric("Partition", "partition"), numeric("Current", "current"),
@@ -138,7 +138,10 @@ export const transactions = () => ({
     ];
     return [
       card("Open transactions", null,
-        table(open, data.open, empty("No open transactions", "They appear here until they commit or abort.", "transactions"))),
+        h(".notice.warn", data.problem && `Open transactions may be missing: ${data.problem}.`),
+        table(open, data.open, data.problem
+          ? empty("Unknown", "No transaction can be listed: see the overview.", "bad")
+          : empty("No open transactions", "They appear here until they commit or abort.", "transactions"))),
       card("Blocked readers", h("span.muted", "read_committed stops at the first open transaction"),
         table(blocked, data.blocked, data.unknownCount
           ? empty("No known reader is blocked", `The state of ${counted(data.unknownCount, "partition")} is unknown: see the overview.`, "bad")

@@ -10,4 +10,4 @@ export const deleteMatching = (noun) => action("Delete by pattern", () => change
   hasPreview: true,
   style: "destroy",
   then: () => `The ${noun}s were deleted`,
-}), "danger");
+}), "danger", "DELETE");

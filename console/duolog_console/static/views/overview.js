@@ -2,7 +2,7 @@
 
 import { chart } from "../charts.js";
 import { h } from "../dom.js";
-import { bytes, clock, counted, number, prose, sentence } from "../format.js";
+import { bytes, capitalized, clock, counted, number, prose, sentence } from "../format.js";
 import { toast } from "../forms.js";
 import { api, reload, url } from "../page.js";
 import { badge, button, card, empty, facts, icon, link, stats } from "../widgets.js";
@@ -51,7 +51,7 @@ function cause({ cause: text, effect, remedy, command, explains, partitions }) {
     remedy && ["Remedy", prose(remedy)],
     command?.preview && ["Preview", commandLine(command.preview)],
     command && ["Command", commandLine(command.line)],
-    command?.risk && ["Risk", `${sentence(command.risk)}.`],
+    command?.risk && ["Risk", `${capitalized(command.risk)}.`],
   ];
   return h("li.cause", { title: explains.join("\n") }, facts(rows.filter(Boolean)));
 }
@@ -85,7 +85,7 @@ function faultButtons({ name, verbs, isPaused }) {
   const control = (verb) => {
     const isPossible = verbs.includes(verb);
     const onclick = () => isPossible && api(`server/${verb}`, { name }).then(reload, (error) => toast(sentence(error.message)));
-    return h(`button.small.${verb === "kill" ? "danger" : ""}`, { type: "button", "aria-disabled": String(!isPossible), onclick }, sentence(verb));
+    return h(`button.small.${verb === "kill" ? "danger" : ""}`, { type: "button", "aria-disabled": String(!isPossible), onclick }, capitalized(verb));
   };
   return h(".faults", ["kill", isPaused ? "resume" : "pause", "restart"].map(control));
 }
@@ -114,10 +114,10 @@ function picture({ brokers, zkservers, partitions, partitionCount, controls }) {
       label: `Broker ${each.id}`,
       title: link(`Broker ${each.id}`, "/broker", { id: each.id }),
       isUp: each.isUp,
-      role: each.isUp ? each.isController && badge("controller", "info") : badge(each.isWaiting ? "not serving" : "down", "bad"),
+      role: each.isUp ? each.isController && badge("controller", "info") : badge(each.condition, "bad"),
       control: controls.find(({ brokerId }) => brokerId === each.id),
     },
-    h("small", each.isUp ? [each.address, each.size != null && ` · ${bytes(each.size)}`] : each.isWaiting ? "running, but not registered" : "not connected"),
+    h("small", each.isUp ? [each.address, each.size != null && ` · ${bytes(each.size)}`] : each.condition === "not serving" ? "running, but not registered" : "not connected"),
     h(".cells", partitions.map((partition) => cell(each, partition))),
     h("small", `leads ${number(each.leaders)} · ${number(each.inSync)} of ${number(each.replicas)} in sync`));
   const zkserver = (each) => serverCard(

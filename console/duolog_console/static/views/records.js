@@ -49,6 +49,7 @@ export class Records {
 
   keepColumns() {
     const { columns = "", headers = "" } = parameters();
+    if (this.error) return;
     if (columns || headers) localStorage[this.storageKey] = new URLSearchParams({ columns, headers });
     else localStorage.removeItem(this.storageKey);
   }
@@ -126,6 +127,7 @@ export class Records {
     if (!this.unread) {
       const { unread, gaps, ends, columns } = await ask("topic/ranges", { after: this.ends });
       Object.assign(this, { unread, gaps, ends, columns, pageStart: unread, total: remaining(unread, gaps), newCount: 0 });
+      this.keepColumns(); // only now, because the server has accepted them
     }
 
     // The live view reads backward, and inserts each step behind the previous one, also after a pause.
@@ -204,7 +206,6 @@ export class Records {
       const values = valuesOf(event.target);
       const formats = values.format === "auto" && values.keyFormat === "auto" && { format: "", keyFormat: "" };
       remember({ offset: "", ...values, ...formats, time: values.time && parseTime(values.time) });
-      this.keepColumns();
       this.start();
       redraw();
     };

@@ -18,11 +18,12 @@ const versionLink = (text, { subject, version }) => link(text, "/schema", { subj
 
 export const schemas = ({ id }) => ({
   title: "Schemas",
+  topic: "_schemas",
   interval: 3000,
   load: () => Promise.all([registry(id ? "schemas?deleted=true" : "schemas?latestOnly=true"), registry("config"), registry("mode")]),
   actions: ([, config]) => [
-    action("Set compatibility", () => setLevel("", config)),
-    action("Register schema", () => register({}), "primary"),
+    action("Set compatibility", () => setLevel("", config), "", "WRITE"),
+    action("Register schema", () => register({}), "primary", "WRITE"),
   ],
   render([all, config, { mode }]) {
     const rows = all.filter((each) => !id || each.id === Number(id) || each.guid === id);
@@ -54,14 +55,15 @@ export function schema({ subject = "", version = "latest", compare = "" }) {
   };
   return {
     title: subject,
+    topic: "_schemas",
     parent: "Schemas",
     interval: 3000,
     load,
     actions: ([entry, versions, config]) => [
-      action("Delete subject", () => removeSubject(subject), "danger"),
-      versions.includes(entry.version) && action("Delete version", () => removeVersion(entry), "danger"),
-      action("Set compatibility", () => setLevel(subject, config)),
-      action("New version", () => register(entry), "primary"),
+      action("Delete subject", () => removeSubject(subject), "danger", "WRITE"),
+      versions.includes(entry.version) && action("Delete version", () => removeVersion(entry), "danger", "WRITE"),
+      action("Set compatibility", () => setLevel(subject, config), "", "WRITE"),
+      action("New version", () => register(entry), "primary", "WRITE"),
     ],
     render([entry, versions, config]) {
       const tab = (each) =>

@@ -26,6 +26,7 @@ const recordCount = ({ records, recordsBound }) => estimate(records, recordsBoun
 
 export const topics = () => ({
   title: "Topics",
+  topic: "",
   load: () => Promise.all([api("topics"), api("refusals")]),
   actions: () => [deleteMatching("topic"), action("Create topic", create, "primary")],
   render([all, refusals]) {
@@ -54,19 +55,20 @@ export function topic({ name = "", tab = "records" }, signal) {
   const records = tab === "records" ? new Records(name, signal) : null;
   const body = (data) => {
     if (data.partitions) return partitions(data);
-    if (data.settings) return settings(data.settings, (row) => action("Edit", () => alter(data, row), "small"));
+    if (data.settings) return settings(data.settings, (row) => action("Edit", () => alter(data, row), "small", "ALTER_CONFIGS"));
     if (data.producers) return writers(data.producers);
     return data.groups ? readers(data.groups) : records?.render(data);
   };
   return {
     title: name,
+    topic: name,
     parent: "Topics",
     load: () => api("topic", { name, tab }),
     actions: (data) => [
-      action("Delete topic", () => remove("Delete topic", "Delete", "topic/delete", { name }, () => go("/topics"), data.fingerprint), "danger"),
+      action("Delete topic", () => remove("Delete topic", "Delete", "topic/delete", { name }, () => go("/topics"), data.fingerprint), "danger", "DELETE"),
       !data.isInternal && [
-        action("Empty topic", () => clear(data, records), "danger"),
-        action("Produce record", () => produce({ name }, data.fingerprint, records), "primary"),
+        action("Empty topic", () => clear(data, records), "danger", "DELETE"),
+        action("Produce record", () => produce({ name }, data.fingerprint, records), "primary", "WRITE"),
       ],
     ],
     render: (data) => [
@@ -108,7 +110,7 @@ function partitions(data) {
     fields: [h("p", "Keys will map to other partitions than before. Partitions cannot be removed."), field()],
   });
   return [
-    card("Partitions", [legend(), action("Add partitions", grow, "small")], table(columns, data.partitions)),
+    card("Partitions", [legend(), action("Add partitions", grow, "small", "ALTER")], table(columns, data.partitions)),
     chart("Traffic", "records/s", data.traffic),
   ];
 }
