@@ -1,7 +1,7 @@
 """The console's timeline under random kills, pauses and restarts.
 
 NoFalseDeath     an entry says "went down" only of a server that had no process just before
-NoMissedDeath    each death that lasts 3 s has such an entry
+NoMissedDeath    each death that lasts 3 s has such an entry, or one that no return has followed
 """
 
 import gc
@@ -23,6 +23,7 @@ from duolog_console.loop_stalls import LoopStalls
 # A killed broker drops the handler of a request that it has not begun.
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .*Apis.* was never awaited")
 COSTLY = (pytest.mark.long, pytest.mark.costly)
+RETURNS = "joined|answers again|is now|is in sync|now leads"
 FAULTS = 7
 NOTICED_MS = 3000
 DELAY_MS = 2000
@@ -95,8 +96,10 @@ def test_the_timeline_has_each_death_and_no_other(seed, monkeypatch):
         for time_ms in told:
             is_true = any(start <= time_ms <= end + DELAY_MS for start, end in periods)
             assert is_true, ("NoFalseDeath", name, time_ms)
+        returned = [x["time"] for x in entries if re.match(f"{name} ({RETURNS})", x["text"])]
         for start, end in periods:
-            is_told = any(start <= time_ms <= start + NOTICED_MS for time_ms in told)
+            since_ms = max((time_ms for time_ms in returned if time_ms <= start), default=0)
+            is_told = any(since_ms <= time_ms <= start + NOTICED_MS for time_ms in told)
             assert is_told or end - start < NOTICED_MS, ("NoMissedDeath", name, start)
 
 
