@@ -2,6 +2,7 @@
 
 Such a cluster would open its ports, but its topics could be neither read nor written. `duolog up`,
 `duolog run`, `duolog server` and the image all call this module before they start a server.
+No remedy deletes anything, because a refused directory may hold the only copy of something.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 BROKER_FOLDERS: Final = ("kbroker*", "broker-*")
 ZK_FOLDERS: Final = ("zkserver*", "zk-*")
 """The folders of child processes, and those of a test cluster."""
-_BROKER_FILE: Final = "meta.properties"
+_BROKER_FILES: Final = ("meta.properties", "last-run", "*/[0-9]*.log")
+"""Any of these is a broker's data. A broker writes `meta.properties` again if it was deleted."""
 _ZK_FILE: Final = "identity"
 
 
@@ -31,32 +33,29 @@ def files_in(data: str, folders: Iterable[str], name: str) -> list[Path]:
     return [path for folder in folders for path in Path(data).glob(f"{folder}/{name}")]
 
 
-def require_whole_directory(
-    data: str, *, is_temporary: bool = False, may_rebuild: bool = False
-) -> None:
+def require_whole_directory(data: str, *, may_rebuild: bool = False) -> None:
     """Check the directory of `duolog up` or `duolog run`. Raises Error.
 
     With `may_rebuild`, brokers without metadata may start, and wait for `duolog cluster rebuild`.
     """
-    brokers = files_in(data, BROKER_FOLDERS, _BROKER_FILE)
+    has_brokers = any(map(_has_broker_data, files_in(data, BROKER_FOLDERS, "")))
     zkservers = [path.parent for path in files_in(data, ZK_FOLDERS, _ZK_FILE)]
-    removal = "run `duolog down`" if is_temporary else _removal(data)
-    if brokers and not zkservers and not may_rebuild:
+    if has_brokers and not zkservers and not may_rebuild:
         guide = ManualPage("operate/backup.md#rebuild-lost-metadata")
         raise Error(
-            f"{data} has the brokers' records, but zkserver's data is gone. To start over, "
-            f"{removal}. To keep the records, run `duolog up` without -d, and see {guide}"
+            f"{data} has the brokers' records, but zkserver's data is gone. To keep the records, "
+            f"run `duolog up --data {shlex.quote(data)}` with the cluster's other options but "
+            f"without -d, and see {guide}. To start over, move {data} away"
         )
-    if not brokers and any(_lists_topics(_znodes_in(str(folder))) for folder in zkservers):
-        raise _records_are_gone(data, removal)
+    if not has_brokers and any(_lists_topics(_znodes_in(str(folder))) for folder in zkservers):
+        raise _records_are_gone(data)
 
 
 def require_whole_node(broker_data: str, zk_data: str) -> None:
     """Check the directories of a broker and its standalone zkserver. Raises Error."""
     from kbroker.metadata import znodes
 
-    has_records = os.path.exists(os.path.join(broker_data, _BROKER_FILE))
-    if has_records or not os.path.exists(os.path.join(zk_data, _ZK_FILE)):
+    if _has_broker_data(Path(broker_data)) or not os.path.exists(os.path.join(zk_data, _ZK_FILE)):
         return
 
     # If further brokers use this zkserver, they may have copies of the records.
@@ -64,17 +63,17 @@ def require_whole_node(broker_data: str, zk_data: str) -> None:
     members = nodes.get(znodes.MEMBERS)
     has_others = members is not None and len(znodes.decode_members(members.data).brokers) > 1
     if _lists_topics(nodes) and not has_others:
-        raise _records_are_gone(zk_data, _removal(zk_data), f" from {broker_data}")
+        raise _records_are_gone(zk_data, f" from {broker_data}")
 
 
-def _removal(directory: str) -> str:
-    return f"run `rm -r {shlex.quote(directory)}`"
+def _has_broker_data(folder: Path) -> bool:
+    return any(any(folder.glob(pattern)) for pattern in _BROKER_FILES)
 
 
-def _records_are_gone(directory: str, removal: str, place: str = "") -> Error:
+def _records_are_gone(directory: str, place: str = "") -> Error:
     return Error(
         f"{directory} still lists topics, but the brokers' records are gone{place}. Put them back, "
-        f"or to start over, {removal}"
+        f"or to start over, move {directory} away"
     )
 
 

@@ -10,6 +10,8 @@ import socket
 
 import pytest
 
+from duolog import Error
+from duolog_cluster.launch.data_check import require_whole_directory
 from duolog_cluster.ports import free_ports
 from tests.harness.waits import poll
 
@@ -69,8 +71,25 @@ def test_a_half_emptied_directory_is_refused(user, emptied):
         commands.append(["up", "--port", "0", "--data", "kept"])
     for words in commands:
         done = user.run(*words)
-        assert done.returncode == 1 and f"rm -r {user.home}/a/kept" in done.stderr
+        assert done.returncode == 1 and f"move {user.home}/a/kept away" in done.stderr
     assert not (user.home / "a/kept" / emptied).exists()
+
+
+@pytest.mark.parametrize("name", ["meta.properties", "last-run", f"t-0/{0:020}.log"])
+def test_any_file_of_a_broker_counts_as_its_data(tmp_path, name):
+    (tmp_path / "kbroker/t-0").mkdir(parents=True)
+    require_whole_directory(str(tmp_path))
+    (tmp_path / "kbroker" / name).touch()
+    with pytest.raises(Error, match="has the brokers' records, but zkserver's data is gone"):
+        require_whole_directory(str(tmp_path))
+
+
+@pytest.mark.long
+def test_a_broker_keeps_its_records_without_meta_properties(user):
+    assert send(user.start("--data", "kept")) == 0
+    assert user.run("down").returncode == 0
+    (user.home / "a/kept/kbroker/meta.properties").unlink()
+    assert send(user.start("--data", "kept")) == 1
 
 
 @pytest.mark.slow
@@ -107,6 +126,19 @@ def test_a_command_without_options_means_the_cluster_of_its_project(user, option
     crash(user, first)
     second = json.loads(user.run("up", "-d", "--json", at="a/below").stdout)
     assert addresses(second) == addresses(first) and send(second) == 1
+
+
+@pytest.mark.long
+@pytest.mark.costly
+def test_a_refused_start_leaves_the_project_its_crashed_cluster(user):
+    first = user.start("--data", "kept", "--topic", "t:2")
+    crash(user, first)
+    refused = user.run(*UP, "--data", "kept", "--topic", "t:1")
+    assert refused.returncode and "ask for t:2" in refused.stderr
+
+    second = json.loads(user.run("up", "-d", "--json").stdout)
+    assert (second["data"], port_of(second)) == (first["data"], port_of(first))
+    assert [cluster["state"] for cluster in user.status()[1]] == ["ready"]
 
 
 @pytest.mark.long

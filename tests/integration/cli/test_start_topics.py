@@ -111,6 +111,10 @@ def test_a_server_refuses_a_conflicting_topic_and_metadata_without_records(tmp_p
         server.terminate()
     assert "ask for t:2" in refusal("--topic", "t:1")
 
+    (tmp_path / "meta.properties").unlink()
+    assert "ask for t:2" in refusal("--topic", "t:1", "--broker-id", "1001")
+    assert (tmp_path / "meta.properties").exists()
+
     for path in tmp_path.iterdir():
         if path.name != "metadata":
             shutil.rmtree(path) if path.is_dir() else path.unlink()

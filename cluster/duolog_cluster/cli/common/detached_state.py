@@ -85,6 +85,11 @@ class ClusterRecord(NamedTuple):
     service_ports: Mapping[str, Sequence[int]] = {}
     """The ports of each service when this cluster, or the one that it resumes, was last ready."""
 
+    @property
+    def has_served(self) -> bool:
+        """False during a first start, and after its failure."""
+        return bool(self.hosts) or self.is_resumed
+
     def moved_to(self, directory: str) -> ClusterRecord:
         """Return the record for the present name of the folder that has started the cluster."""
         if directory == self.directory:
@@ -171,10 +176,9 @@ class DetachedCluster:
     def has_temporary_records(self) -> bool:
         """Return whether an ended cluster has left temporary data that a start can resume."""
         record = self.record
-        has_served = bool(record.hosts) or record.is_resumed
         # Temporary data isn't synced, so it can't be trusted after a reboot.
         is_same_boot = record.boot_id == machine_boot_id()
-        return has_served and is_same_boot and is_own(f"{record.data}/{TEMPORARY_FILE}")
+        return record.has_served and is_same_boot and is_own(f"{record.data}/{TEMPORARY_FILE}")
 
     def crash_report(self) -> str:
         """Return what has happened to a cluster that ended by itself."""

@@ -1,7 +1,8 @@
 """`duolog up --detach`: start a cluster in the background, or find the one that already runs.
 
 The command forks, and the child does the work of an ordinary `duolog up`. The command asks it for
-its addresses until it is ready, exactly as a repeated command does.
+its addresses until it is ready, exactly as a repeated command does. Only a ready cluster replaces
+the project's crashed one, so a failed start leaves nothing but its log.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ from .announcement import Announcement
 from .launch_options import LaunchOptions
 from .launcher import say
 from .readiness import lost_files, silent_servers
-from .resuming import cluster_words
+from .resuming import cluster_words, own_clusters
 
 _ROTATION_SECONDS: Final = 1.0
 
@@ -81,7 +82,7 @@ def run_detached(
     wanted = _record_of(options, given, words)
     while True:
         with listed_clusters() as clusters:
-            own = nearest(clusters)
+            own = own_clusters(clusters)
             cluster = _find(wanted, own, clusters)
             if cluster is None:
                 cluster, lock = _add_successor(wanted, own, clusters)
@@ -104,7 +105,10 @@ def run_detached(
     child = fork_into_background(log, keeps_stdin=options.exits_with_stdin)
     if child:
         os.close(lock)
-        return _watch_start(cluster, child, options)
+        status = _watch_start(cluster, child, options)
+        if status == 0:
+            _replace_ended(wanted, own)
+        return status
     share_lock_with_guards(lock)
     try:
         status = serve(cluster)
@@ -177,10 +181,11 @@ def _add_successor(
     if predecessors:
         wanted = wanted._replace(service_ports=predecessors[-1].record.service_ports)
     if wanted.data:
-        require_whole_directory(wanted.data, is_temporary=wanted.is_resumed)
+        require_whole_directory(wanted.data)
 
     _mention_other_records(wanted, own)
-    _remove_ended(wanted, own, clusters)
+    _mention_crashes(wanted, own)
+    _remove_old_logs(wanted, clusters)
     added = add_cluster(wanted)
     if resumed is not None:
         resumed.remove_folder()
@@ -202,28 +207,48 @@ def _mention_other_records(wanted: ClusterRecord, own: list[DetachedCluster]) ->
             f"this cluster doesn't use the records in {data}; to resume those, run `duolog down`, "
             f"and start with --data {shlex.quote(data)}"
         )
-    if wanted.options.get("--data"):
-        remember_data_directory(state_directory(), wanted.directory, wanted.data)
 
 
-def _remove_ended(
-    wanted: ClusterRecord, own: list[DetachedCluster], clusters: list[DetachedCluster]
-) -> None:
-    """Remove the ended clusters that `wanted` succeeds, and say what became of their records."""
-    folders = {cluster.record.directory for cluster in own if not cluster.record.is_dismissed}
-    for cluster in clusters:
+def _mention_crashes(wanted: ClusterRecord, own: list[DetachedCluster]) -> None:
+    """Say what has become of the records of the project's crashed clusters."""
+    for cluster in own:
         record = cluster.record
-        is_obsolete = record.is_dismissed and record.project == wanted.project
-        if cluster.is_running or not (cluster in own or is_obsolete):
-            continue
-        was_ready = bool(record.hosts) or record.is_resumed
-        if was_ready and not record.is_dismissed:
+        if not (cluster.is_running or record.is_dismissed):
             fate = _fate_of_records(wanted, cluster)
             say(f"the last cluster of {record.directory} ended without `duolog down`; {fate}")
 
-        # One cluster cannot succeed several services, so each keeps the notice for its own start.
-        if record.is_dismissed or (len(folders) == 1 and not cluster.has_temporary_records()):
+
+def _remove_old_logs(wanted: ClusterRecord, clusters: list[DetachedCluster]) -> None:
+    """Remove what the project's failed starts and dismissed clusters have left."""
+    near = nearest(clusters)
+    for cluster in _replaceable(near):
+        if not cluster.record.has_served:
             cluster.remove()
+    for cluster in clusters:
+        is_of_project = cluster in near or cluster.record.project == wanted.project
+        if is_of_project and cluster.record.is_dismissed and not cluster.is_running:
+            cluster.remove()
+
+
+def _replace_ended(ready: ClusterRecord, own: list[DetachedCluster]) -> None:
+    """Make a cluster that has become ready the successor of the crashed ones among `own`."""
+    folders = {cluster.folder for cluster in _replaceable(own)}
+    with listed_clusters() as clusters:
+        for cluster in clusters:
+            if cluster.folder in folders:
+                cluster.remove()
+        if ready.options.get("--data"):
+            remember_data_directory(state_directory(), ready.directory, ready.data)
+
+
+def _replaceable(own: list[DetachedCluster]) -> list[DetachedCluster]:
+    """Return the ended clusters that a new one succeeds."""
+    listed = [cluster for cluster in own if not cluster.record.is_dismissed]
+
+    # One cluster cannot succeed several services, so each keeps the notice for its own start.
+    if len({cluster.record.directory for cluster in listed}) > 1:
+        return []
+    return [x for x in listed if not (x.is_running or x.has_temporary_records())]
 
 
 def _fate_of_records(wanted: ClusterRecord, cluster: DetachedCluster) -> str:
@@ -318,8 +343,11 @@ def _join(wanted: ClusterRecord, running: ClusterRecord, *, is_own: bool) -> Non
     )
 
     with listed_clusters() as clusters:
-        _remove_ended(running, nearest(clusters), clusters)
+        own = own_clusters(clusters)
+        _mention_crashes(running, own)
+        _remove_old_logs(running, clusters)
         forget_folder(state_directory(), wanted.directory)
+    _replace_ended(running, own)
 
 
 def _restart_dead_servers(

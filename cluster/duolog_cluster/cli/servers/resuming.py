@@ -9,7 +9,7 @@ from typing import Final
 
 from ...ports import is_free
 from ..common.detached_selection import nearest
-from ..common.detached_state import ClusterRecord, listed_clusters
+from ..common.detached_state import ClusterRecord, DetachedCluster, listed_clusters
 from .launch_options import LaunchOptions
 from .launcher import say
 
@@ -25,6 +25,11 @@ def cluster_words(words: Sequence[str]) -> list[str]:
 def server_variables(values: Mapping[str, str]) -> dict[str, str]:
     """Return the environment variables that configure the servers."""
     return {name: x for name, x in values.items() if name.startswith(("KBROKER_", "ZKSERVER_"))}
+
+
+def own_clusters(clusters: list[DetachedCluster]) -> list[DetachedCluster]:
+    """Return the nearest clusters, as if no start had ever failed."""
+    return nearest([x for x in clusters if x.is_running or x.record.has_served])
 
 
 def continue_project(words: Sequence[str]) -> Sequence[str]:
@@ -52,7 +57,8 @@ def continue_project(words: Sequence[str]) -> Sequence[str]:
 def _record_of_project() -> ClusterRecord | None:
     """A cluster counts from the moment it is first ready until `duolog down`."""
     with listed_clusters() as clusters:
-        own = [x for x in nearest(clusters) if x.record.service_ports and not x.record.is_dismissed]
+        own = [x for x in own_clusters(clusters) if x.record.has_served]
+    own = [x for x in own if x.record.service_ports and not x.record.is_dismissed]
     candidates = [cluster for cluster in own if cluster.is_running] or own
     if len(candidates) == 1 and os.path.isdir(candidates[0].record.directory):
         return candidates[0].record
