@@ -2,25 +2,39 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, suppress
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from typing import Final
 
-from .variables import OTHER_AWS_LOGINS, Changes, Exports
+from .variables import OTHER_AWS_LOGINS, Exports
 
+_SECONDS: Final = "DUOLOG_IAM_LOGIN_SECONDS"
 _SIGNER: Final = "aws_msk_iam_sasl_signer.MSKAuthTokenProvider"
 _SIGNER_SECONDS: Final = "DEFAULT_TOKEN_EXPIRY_SECONDS"
+_exports: Final = Exports()
+_signer_undo: Final = ExitStack()
 
 
-class _IamExports(Exports):
-    def _apply(self, changes: Changes, undo: ExitStack) -> None:
-        super()._apply({**dict.fromkeys(OTHER_AWS_LOGINS), **changes}, undo)
-        if seconds := changes.get("DUOLOG_IAM_LOGIN_SECONDS"):
-            # A correct client may keep a token for as long as the signer says, which is 15 minutes.
-            with suppress(ImportError, AttributeError):
-                signer = import_module(_SIGNER)
-                undo.callback(setattr, signer, _SIGNER_SECONDS, getattr(signer, _SIGNER_SECONDS))
-                setattr(signer, _SIGNER_SECONDS, int(seconds))
+@contextmanager
+def exported(variables: Mapping[str, str]) -> Iterator[None]:
+    """Set the variables of a cluster in this process during a block."""
+    try:
+        with _exports.exported({**dict.fromkeys((*OTHER_AWS_LOGINS, _SECONDS)), **variables}):
+            _update_signer()
+            yield
+    finally:
+        _update_signer()
 
 
-exported: Final = _IamExports().exported
+def _update_signer() -> None:
+    """A correct client may keep a token for as long as the signer says, which is 15 minutes."""
+    _signer_undo.close()
+    if _exports.has_clusters and (seconds := os.environ.get(_SECONDS)):
+        with suppress(ImportError, AttributeError):
+            signer = import_module(_SIGNER)
+            _signer_undo.callback(
+                setattr, signer, _SIGNER_SECONDS, getattr(signer, _SIGNER_SECONDS)
+            )
+            setattr(signer, _SIGNER_SECONDS, int(seconds))

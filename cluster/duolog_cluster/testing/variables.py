@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from typing import Final
 
 _OF_BROKERS: Final = (
@@ -66,30 +66,37 @@ class Exports:
     """Gives this process the variables of the newest running cluster. They stop in any order."""
 
     def __init__(self) -> None:
-        self._running: dict[object, Changes] = {}
-        self._undo = ExitStack()
+        self._found: dict[object, dict[str, str | None]] = {}
+        """What each running cluster has replaced, oldest first."""
+
+    @property
+    def has_clusters(self) -> bool:
+        """Whether any cluster is running."""
+        return bool(self._found)
 
     @contextmanager
     def exported(self, changes: Changes) -> Iterator[None]:
-        """Apply the changes of a cluster during a block."""
+        """Apply the changes of a cluster during a block, and then restore what it has found."""
         key = object()
-        self._running[key] = changes
+        self._found[key] = {name: os.environ.get(name) for name in changes}
         try:
-            self._export_newest()
+            for name, value in changes.items():
+                _set(name, value)
             yield
         finally:
-            del self._running[key]
-            self._export_newest()
+            self._restore(key)
 
-    def _export_newest(self) -> None:
-        self._undo.close()
-        if self._running:
-            self._apply(next(reversed(self._running.values())), self._undo)
-
-    def _apply(self, changes: Changes, undo: ExitStack) -> None:
-        for name, value in changes.items():
-            undo.callback(_set, name, os.environ.get(name))
-            _set(name, value)
+    def _restore(self, key: object) -> None:
+        position = list(self._found).index(key)
+        found = self._found.pop(key)
+        newer = list(self._found.values())[position:]
+        for name, value in found.items():
+            # A newer cluster keeps its variable, and restores this value at its own stop.
+            heir = next((replaced for replaced in newer if name in replaced), None)
+            if heir is None:
+                _set(name, value)
+            else:
+                heir[name] = value
 
 
 def _set(name: str, value: str | None) -> None:

@@ -13,6 +13,7 @@ import pytest
 from duolog import Error
 from duolog_cluster.launch.data_check import require_whole_directory
 from duolog_cluster.ports import free_ports
+from tests.harness.ports import accepts
 from tests.harness.waits import poll
 
 from .detach_support import UP, User, port_of, send
@@ -90,6 +91,24 @@ def test_a_broker_keeps_its_records_without_meta_properties(user):
     assert user.run("down").returncode == 0
     (user.home / "a/kept/kbroker/meta.properties").unlink()
     assert send(user.start("--data", "kept")) == 1
+
+
+@pytest.mark.long
+def test_a_killed_cluster_starts_again_and_down_asks_which_one_to_stop(user, tmp_path):
+    data = tmp_path / "kept"
+    killed = user.start("--data", data)
+    assert send(killed) == 0
+    os.kill(killed["pid"], signal.SIGKILL)
+    assert send(user.start("--data", data)) == 1
+
+    second = user.start("--faults")
+    asked = user.run("down")
+    assert asked.returncode == 2
+    assert str(data) in asked.stderr and f"port {port_of(second)}" in asked.stderr
+    assert user.run("down", "--data", data).returncode == 0
+    assert accepts(port_of(second))
+    assert user.run("down", "--port", port_of(second)).returncode == 0
+    assert (data / "kbroker" / ".kafka_cleanshutdown").exists() and user.leftovers() == []
 
 
 @pytest.mark.slow
