@@ -10,6 +10,7 @@ from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+import duolog
 from duolog_cluster.testing import BlockingCluster, Cluster
 from duolog_cluster.testing.chaos.evidence import Effect
 from duolog_cluster.testing.observation.remedies import idempotence
@@ -295,6 +296,16 @@ def test_commits_are_compared_with_the_records(cluster, offsets, expected):
         for each in offsets:
             consumer.commit(offsets=[TopicPartition("t", 0, each)], asynchronous=False)
     assert [each.kind for each in cluster.findings(notes=True)] == expected
+
+
+@pytest.mark.slow
+def test_the_offsets_of_an_aborted_transaction_may_be_taken_back(cluster):
+    with duolog.BlockingProducer(transactional_id="x", **cluster.client_settings()) as producer:
+        for offset, end in [(4, producer.abort_transaction), (2, producer.commit_transaction)]:
+            producer.begin_transaction()
+            producer.send_offsets_to_transaction({duolog.TopicPartition("t", 0): offset}, "g")
+            end()
+    assert not cluster.findings(notes=True)
 
 
 def test_a_skipped_backlog_is_no_mistake(cluster):

@@ -163,7 +163,8 @@ class OffsetFindings:
                 commits.count += 1
                 commits.short_count += each.offset + 1 in ends and each.offset not in ends
                 commits.last = each.offset
-        exchange.on_answer.append(self._on_committed)
+        if not hasattr(message, "producer_id"):  # a transaction may abort, and so take it back
+            exchange.on_answer.append(self._on_committed)
 
     def _on_committed(self, exchange: Exchange) -> None:
         group = exchange.message.group_id
