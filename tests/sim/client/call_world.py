@@ -80,6 +80,8 @@ class Expected:
     may_restart: bool = False
     """The partition may have been given up since its position was checked."""
     must_restart: bool = False
+    is_in_progress: bool = False
+    """No call since the read of `unfinished` can have finished it or moved the position."""
 
     def move(self, position: int, *, is_sought: bool) -> None:
         self.position, self.is_sought = position, is_sought
@@ -160,6 +162,8 @@ class CallWorld(History):
 
     async def _call(self, name: str, *arguments: Any, **keywords: Any) -> Any:
         self.note(name, *arguments)
+        for each in self._model.values() if name not in ("stop", "pause", "resume") else ():
+            each.is_in_progress = False
         began_ms = self.world.elapsed_ms
         result = getattr(self._consumer, name)(*arguments, **keywords)
         if hasattr(result, "__await__"):
@@ -199,10 +203,15 @@ class CallWorld(History):
         await self._call("stop")
         self._uncommitted, self._may_be_unsaved = set(), False
         if self._is_automatic:
-            await self._check_stored(self._chosen, is_exact=True)
+            await self._check_stored(self._chosen, is_exact=False)
+            stored = await self._stored()
+            for tp in self._chosen:
+                each = self._model[tp]
+                if each.is_in_progress:  # a stop finishes nothing
+                    require(stored.get(tp, 0) <= each.unfinished, "Committed", (tp, stored, each))
         for each in self._model.values():
             each.position = each.unfinished = None
-            each.is_sought = each.is_paused = False
+            each.is_sought = each.is_paused = each.is_in_progress = False
 
     async def _restart(self) -> None:
         await self._settle()
@@ -270,6 +279,8 @@ class CallWorld(History):
         elif self._has_group and self._topics:
             await self._settle()
             self.note("neighbour joins")
+            for each in self._model.values():
+                each.is_in_progress = False
             self._was_shared = True
             quiet = {"enable_auto_commit": False, "auto_offset_reset": "earliest"}
             self._neighbour = self.cluster.consumer(**self._member_settings, **quiet)
@@ -352,6 +363,7 @@ class CallWorld(History):
                 require(not each.is_paused, "Paused", tp)
                 require([offset] == ahead[:1], "Position", (tp, offset, each))
                 each.unfinished, each.was_read = offset, True
+                each.is_in_progress = self._neighbour is None and offset >= max(each.earlier)
                 each.move(offset + 1, is_sought=False)
                 ahead.pop(0)
             require(batches or each.is_paused or not ahead, "Position", (tp, "no record", each))
