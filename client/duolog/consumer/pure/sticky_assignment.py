@@ -64,23 +64,54 @@ def _owners(claims: Mapping[str, FormerAssignment]) -> dict[TopicPartition, str]
     return {each: member for each, (_, member) in owners.items() if member is not None}
 
 
+def _subscribers(topics: Mapping[str, frozenset[str]]) -> dict[str, _Subscribers]:
+    """Return the members that read each topic. Topics with the same members share one object."""
+    alike: dict[frozenset[str], set[str]] = {}
+    for member, subscription in topics.items():
+        alike.setdefault(subscription, set()).add(member)
+    subscriptions: dict[str, list[frozenset[str]]] = {}
+    for subscription in alike:
+        for topic in subscription:
+            subscriptions.setdefault(topic, []).append(subscription)
+
+    shared: dict[tuple[frozenset[str], ...], _Subscribers] = {}
+    by_topic = {}
+    for topic, matching in subscriptions.items():
+        key = tuple(matching)
+        if key not in shared:
+            members = set[str]().union(*[alike[subscription] for subscription in key])
+            shared[key] = _Subscribers([member for member in topics if member in members])
+        by_topic[topic] = shared[key]
+    return by_topic
+
+
+class _Subscribers:
+    """The members that read some topics, in the group's order. It is compared by identity."""
+
+    def __init__(self, members: list[str]) -> None:
+        self.members = members
+
+
 class _Balance:
     """An assignment in progress."""
 
     def __init__(self, partitions: Mapping[str, int], topics: Mapping[str, frozenset[str]]) -> None:
         self._partitions = partitions
         self._topics = topics
-        self._subscribers: dict[str, list[str]] = {}
-        for member, subscription in topics.items():
-            for topic in subscription:
-                self._subscribers.setdefault(topic, []).append(member)
+        self._order = {member: index for index, member in enumerate(topics)}
+        self._subscribers = _subscribers(topics)
         self.assigned: dict[str, dict[str, list[TopicPartition]]] = {each: {} for each in topics}
         """Member -> topic -> partitions."""
         self._counts = dict.fromkeys(topics, 0)
         self._former: dict[TopicPartition, str] = {}
 
     def _give(self, member: str, partition: TopicPartition) -> None:
-        self.assigned[member].setdefault(partition.topic, []).append(partition)
+        held = self.assigned[member].setdefault(partition.topic, [])
+        is_returning = bool(held) and self._former.get(held[-1]) != member
+        if is_returning and self._former.get(partition) == member:
+            held.insert(0, partition)
+        else:
+            held.append(partition)
         self._counts[member] += 1
 
     def keep(self, owners: Mapping[TopicPartition, str]) -> None:
@@ -93,17 +124,17 @@ class _Balance:
 
     def assign_rest(self) -> None:
         """Give each partition without an owner to the subscriber with the fewest partitions."""
-        heaps: dict[tuple[str, ...], list[tuple[int, int]]] = {}
-        order = {member: index for index, member in enumerate(self._topics)}
+        heaps: dict[_Subscribers, list[tuple[int, int]]] = {}
+        order = self._order
         members = list(self._topics)
         # Topics with few subscribers come first, because the others leave more choice.
         for topic in sorted(
-            self._subscribers, key=lambda each: (len(self._subscribers[each]), each)
+            self._subscribers, key=lambda each: (len(self._subscribers[each].members), each)
         ):
-            subscribers = tuple(self._subscribers[topic])
+            subscribers = self._subscribers[topic]
             heap = heaps.get(subscribers)
             if heap is None:
-                heap = [(self._counts[each], order[each]) for each in subscribers]
+                heap = [(self._counts[each], order[each]) for each in subscribers.members]
                 heapq.heapify(heap)
                 heaps[subscribers] = heap
             for number in range(self._partitions.get(topic, 0)):
@@ -135,6 +166,37 @@ class _Balance:
                 closed.update(reached)
             else:
                 self._move_along(reached, least)
+                self._move_directly(reached)
+
+    def _move_directly(self, members: Iterable[str]) -> None:
+        """Continue without a search while the fullest of these members can give to an emptiest."""
+        counts, order = self._counts, self._order
+        fullest = [(-counts[member], order[member], member) for member in members]
+        emptiest = [(-count, index, member) for count, index, member in fullest]
+        heapq.heapify(fullest)
+        heapq.heapify(emptiest)
+        while counts[fullest[0][2]] - emptiest[0][0] >= 2:
+            giver, lowest_count = fullest[0][2], emptiest[0][0]
+            passed = []
+            topic = None
+            while topic is None and emptiest[0][0] == lowest_count:
+                passed.append(heapq.heappop(emptiest))
+                topic = self._common_topic(giver, passed[-1][2])
+            if topic is None:
+                return
+
+            _, index, taker = passed.pop()
+            self._move(giver, topic, taker)
+            heapq.heapreplace(fullest, (-counts[giver], order[giver], giver))
+            for entry in (*passed, (counts[taker], index, taker)):
+                heapq.heappush(emptiest, entry)
+
+    def _common_topic(self, giver: str, taker: str) -> str | None:
+        wanted = self._topics[taker]
+        for topic in self.assigned[giver]:
+            if topic in wanted:
+                return topic
+        return None
 
     def _reach(self, start: str, closed: set[str]) -> dict[str, tuple[str, str] | None]:
         """Find all members that can get a partition from `start`, directly or through others.
@@ -142,14 +204,15 @@ class _Balance:
         Returns for each of them the member that gives it a partition, and the topic.
         """
         reached: dict[str, tuple[str, str] | None] = {start: None}
-        expanded: set[str] = set()
+        expanded: set[_Subscribers] = set()
         queue = deque([start])
         while queue:
             member = queue.popleft()
-            for topic, found in self.assigned[member].items():
-                if found and topic not in expanded:
-                    expanded.add(topic)
-                    for other in self._subscribers[topic]:
+            for topic in self.assigned[member]:
+                subscribers = self._subscribers[topic]
+                if subscribers not in expanded:
+                    expanded.add(subscribers)
+                    for other in subscribers.members:
                         if other not in reached and other not in closed:
                             reached[other] = member, topic
                             queue.append(other)
@@ -159,17 +222,26 @@ class _Balance:
         taker = end
         while (step := reached[taker]) is not None:
             giver, topic = step
-            partition = self._choose(self.assigned[giver][topic], giver, taker)
-            self.assigned[giver][topic].remove(partition)
-            self._counts[giver] -= 1
-            self._give(taker, partition)
+            self._move(giver, topic, taker)
             taker = giver
 
-    def _choose(self, found: Iterable[TopicPartition], giver: str, taker: str) -> TopicPartition:
-        """Prefer a partition that `taker` had before, and then one that `giver` did not have."""
+    def _move(self, giver: str, topic: str, taker: str) -> None:
+        held = self.assigned[giver][topic]
+        partition = held.pop(self._choose(held, giver, taker))
+        if not held:
+            del self.assigned[giver][topic]
+        self._counts[giver] -= 1
+        self._give(taker, partition)
 
-        def cost(partition: TopicPartition) -> tuple[int, TopicPartition]:
-            former = self._former.get(partition)
-            return (0 if former == taker else 2 if former == giver else 1), partition
+    def _choose(self, held: list[TopicPartition], giver: str, taker: str) -> int:
+        """Prefer a partition that `taker` had before, and then one that `giver` did not have.
 
-        return min(found, key=cost)
+        A member's former partitions come first in its list, so the search goes back until them.
+        """
+        for index in reversed(range(len(held))):
+            former = self._former.get(held[index])
+            if former == taker:
+                return index
+            if former == giver:
+                break
+        return len(held) - 1
