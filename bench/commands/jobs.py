@@ -331,6 +331,7 @@ def main(arguments_given: list[str] | None = None) -> int:
     options.add_argument("--partitions", type=int, default=6, help="partitions of each topic")
     options.add_argument("--brokers", type=int, default=1, help="number of brokers")
     options.add_argument("--compression", default="none", help="codec of the producers")
+    options.add_argument("--batch-records", type=int, help="records in a batch of a read topic")
     arguments = options.parse_args(arguments_given)
     for pattern in arguments.jobs:
         if not any(fnmatch(name, pattern) for name in JOBS):

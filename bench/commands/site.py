@@ -156,7 +156,10 @@ class Site:
 
         def fill() -> str:
             topic = self.new_topic()
-            self.run(f"{self.kcat_write(topic)} -K '|' {flags} -l {self.file_of(count, 'keyed')}")
+            write = self.kcat_write(topic)
+            if self.arguments.batch_records:
+                write += f" -X batch.num.messages={self.arguments.batch_records}"
+            self.run(f"{write} -K '|' {flags} -l {self.file_of(count, 'keyed')}")
             return topic
 
         return str(self.once(("topic", count, flags), fill))

@@ -203,6 +203,8 @@ def blocking_send(load: Load, *, waits: bool) -> float:
 def _their_producer(load: Load, topics: list[str]) -> Any:
     settings = {"enable.idempotence": True, "compression.type": load.point.codec}
     settings |= {"message.max.bytes": 1_048_576, "queue.buffering.max.kbytes": 32_768}
+    if topics is load.read:
+        settings["batch.num.messages"] = load.point.batch
     if load.point.transactions:
         settings["transactional.id"] = uuid.uuid4().hex
     producer: Any = confluent_kafka.Producer(load.theirs | settings)

@@ -21,6 +21,8 @@ class Point(NamedTuple):
     """Bytes of a value or a znode."""
     workers: int = 1
     """Threads or tasks that share one client."""
+    batch: int = 10_000
+    """Maximum number of records in a batch that a consumer reads."""
     headers: int = 0
     codec: str = "none"
     transactions: bool = False
@@ -39,6 +41,7 @@ SHARED_AXES: Final[dict[str, tuple[Any, ...]]] = {
 KAFKA_AXES: Final[dict[str, tuple[Any, ...]]] = {
     "partitions": (1, 100, 1_000),
     "topics": (10, 100),
+    "batch": (1, 10),
     "headers": (5,),
     "codec": ("gzip", "snappy", "lz4", "zstd"),
     "transactions": (True,),
