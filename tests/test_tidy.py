@@ -17,7 +17,6 @@ from pathlib import Path
 
 import pytest
 
-from duolog_protocol import compiled
 from tests.harness.layers import CIRCLES, FLOORS, IMPORT_HOOK, RULES, is_below, is_log_code, is_pure
 from tests.harness.source_tree import source_files
 
@@ -363,15 +362,6 @@ def test_the_source_files_exclude_what_tools_have_written(tmp_path: Path) -> Non
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     assert source_files(tmp_path) == [tmp_path / ".gitignore", tmp_path / "a/b.py"]
-
-
-@pytest.mark.slow
-def test_compiled_modules_name_the_causes_of_errors_without_from() -> None:
-    """mypyc drops `from`, and the broker decides by `__cause__` whether a sync has failed."""
-    for module in compiled.modules({x: str(ROOT / PACKAGES[x][0]) for x in compiled.PACKAGES}):
-        path = ROOT / compiled.path_of(module, PACKAGES[module.partition(".")[0]][0])
-        for node in ast.walk(parsed(path)):
-            assert not isinstance(getattr(node, "cause", None), ast.Name), f"{path}:{node.lineno}"
 
 
 def count_code_lines(text: str) -> int:

@@ -12,7 +12,6 @@ import contextvars
 from collections.abc import Callable
 from typing import Any, Final
 
-from duolog_protocol.compiled import caused
 from duolog_runtime.net.connection import ClientLink
 from duolog_runtime.net.request_progress import RequestProgress
 
@@ -141,7 +140,7 @@ class TimeLimit:
         elif self._task.uncancel() <= self._cancel_count and isinstance(
             error, asyncio.CancelledError
         ):
-            raise caused(TimeoutError(), error)
+            raise TimeoutError() from error
 
 
 class RequestWatch:

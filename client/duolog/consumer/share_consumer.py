@@ -12,11 +12,14 @@ import asyncio
 import contextlib
 import random
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import repeat
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
-from duolog_protocol.batches.record_decoding import Headers, decode_records
+from duolog_protocol.batches.batch_headers import CorruptBatchError, check_crc
+from duolog_protocol.batches.batch_joining import joined_batches
+from duolog_protocol.batches.record_decoding import Headers, decode_columns, tuples_of
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -63,6 +66,7 @@ _REJOIN: Final = {
     KafkaErrorCode.GROUP_ID_NOT_FOUND,
 }
 LEAVE_SECONDS: Final = 5.0
+_OFFSET_OF: Final = attrgetter("offset")
 
 
 class ShareRecord(NamedTuple):
@@ -82,7 +86,7 @@ class ShareRecord(NamedTuple):
 
 _Lock = tuple[ShareSession, PartitionId]
 _Batches = Iterator[tuple[list[ShareRecord], int]]
-"""Decodes one batch in each step, and yields its acquired records with their size in bytes."""
+"""Decodes a batch, or several small ones, in each step. Yields the acquired records and bytes."""
 
 
 class ShareConsumer:
@@ -181,7 +185,9 @@ class ShareConsumer:
         self._fetching: set[int] = set()
         self._fetched: deque[tuple[_Batches, _Lock]] = deque()
         self._held: dict[tuple[str, int, int], _Lock] = {}
-        """The records that `poll` has returned and that have no outcome yet."""
+        """In the explicit mode, the records that `poll` has returned and that have no outcome."""
+        self._returned: list[tuple[_Lock, list[ShareRecord]]] = []
+        """In the implicit mode, the records of the last `poll`."""
         self._renewed: set[tuple[str, int, int]] = set()
         self._unconfirmed: dict[ShareSession, None] = {}
         self._failures: dict[TopicPartition, Error] = {}
@@ -299,7 +305,10 @@ class ShareConsumer:
                 self._fetched.popleft()
                 continue
             records, size_bytes = batch
-            self._held |= {record[:3]: lock for record in records}
+            if self._is_explicit:
+                self._held |= {record[:3]: lock for record in records}
+            else:
+                self._returned.append((lock, records))
             taken += records
             free_bytes -= size_bytes
         return taken
@@ -319,10 +328,10 @@ class ShareConsumer:
             raise IllegalOperationError(f"{key} is not a record of `poll` that needs an outcome")
         if outcome == "renew":
             self._renewed.add(key)
-            self._decide(self._held[key], record.offset, share.RENEW)
+            self._decide(self._held[key], [record.offset], share.RENEW)
         else:
             self._renewed.discard(key)
-            self._decide(self._held.pop(key), record.offset, _OUTCOMES[outcome])
+            self._decide(self._held.pop(key), [record.offset], _OUTCOMES[outcome])
 
     async def commit(self) -> dict[TopicPartition, Error]:
         """Send the acknowledgements, and wait until they are durable.
@@ -342,14 +351,13 @@ class ShareConsumer:
     def _accept_implicitly(self) -> None:
         self._core.check()
         self._cluster.check()
-        if not self._is_explicit:
-            for (_, _, offset), lock in self._held.items():
-                self._decide(lock, offset, share.ACCEPT)
-            self._held.clear()
+        for lock, records in self._returned:
+            self._decide(lock, map(_OFFSET_OF, records), share.ACCEPT)
+        self._returned.clear()
 
-    def _decide(self, lock: _Lock, offset: int, kind: int) -> None:
+    def _decide(self, lock: _Lock, offsets: Iterable[int], kind: int) -> None:
         session, key = lock
-        session.unsent.setdefault(key, {})[offset] = kind
+        session.unsent.setdefault(key, {}).update(dict.fromkeys(offsets, kind))
         self._unconfirmed[session] = None
 
     async def _confirm(self, session: ShareSession, *, closes: bool = False) -> None:
@@ -432,14 +440,24 @@ class ShareConsumer:
         delivery_counts: dict[int, int] = {}
         for first, last, delivery_count in found.acquired:
             delivery_counts |= dict.fromkeys(range(first, last + 1), delivery_count)
-        for position, header in iter_headers(found.records):
-            stored = decode_records(found.records, position, topic=topic, partition=key[1])
-            acquired = [each for each in stored if each.offset in delivery_counts]
-            if acquired:
-                records = [ShareRecord._make((*x, delivery_counts.pop(x.offset))) for x in acquired]
-                yield records, decoded_size(header, acquired)
-        for offset in delivery_counts:
-            self._decide((session, key), offset, share.GAP)
+        for stretch in joined_batches(found.records, found.acquired[-1].last_offset + 1):
+            data, position, header = stretch.data, stretch.position, stretch.header
+            if not stretch.is_joined:
+                check_crc(data, position, header)
+            if header.is_control:
+                continue
+            offsets, timestamps, keys, values, headers = decode_columns(data, position, header)
+            counts = [*map(delivery_counts.pop, offsets, repeat(0))]
+            place = repeat(topic), repeat(key[1]), offsets
+            kinds = repeat(header.timestamp_type)
+            columns = *place, timestamps, kinds, keys, values, headers, counts
+            records = tuples_of(ShareRecord, *columns)
+            if 0 in counts:
+                records = [each for each in records if each.delivery_count]
+            if records:
+                yield records, decoded_size(header, records)
+        if delivery_counts:
+            self._decide((session, key), delivery_counts, share.GAP)
         if session.unsent:
             self._cluster.tasks.spawn("gaps", self._confirm(session))
 

@@ -126,6 +126,10 @@ def _topics(
 
 
 def _batches(types: Mapping[int, int]) -> list[share.AcknowledgementBatch]:
+    first, last, kinds = min(types), max(types), set(types.values())
+    if len(kinds) == 1 and last - first + 1 == len(types):
+        return [share.AcknowledgementBatch(first, last, tuple(kinds))]
+
     runs: list[list[int]] = []
     for offset, kind in sorted(types.items()):
         if runs and runs[-1][1:] == [offset - 1, kind]:

@@ -26,7 +26,7 @@ from duolog_protocol.batches.batch_headers import (
     validate_client_batch,
 )
 from duolog_protocol.batches.batch_walks import WalkedBatch, WalkSteps, chunks_of, finish
-from duolog_protocol.batches.compression import CHUNK_BYTES, check_portable
+from duolog_protocol.batches.compression import CHUNK_BYTES, check_portable, decompress_small
 from duolog_protocol.batches.old_message_sets import (
     MAGIC_AT,
     OldMessages,
@@ -36,7 +36,6 @@ from duolog_protocol.batches.old_message_sets import (
 from duolog_protocol.batches.record_walk import Walk
 from duolog_protocol.batches.records import stamp_max_timestamp
 from duolog_protocol.checksums import Buffer, crc32c
-from duolog_protocol.compiled import caused
 from duolog_protocol.errors import BrokerError, InvalidRecordError, InvalidTimestampError
 
 NO_LIMIT: Final = (1 << 63) - 1
@@ -57,6 +56,25 @@ def walk_ahead(batch: Buffer) -> WalkSteps[WalkedBatch]:
         return walked
     walked = WalkedBatch(batch)
     walked.result = result
+    return walked
+
+
+def walk_small(batch: bytes, max_bytes: int) -> WalkedBatch | None:
+    """Do `walk_ahead` at once; None if the batch is invalid, or grows beyond `max_bytes`."""
+    try:
+        header = _checked_header(batch)
+        codec = header.attributes & CODEC_MASK
+        stored = batch[HEADER_BYTES:]
+        check_portable(codec, stored)
+        plain = decompress_small(codec, stored, max_bytes)
+        if plain is None:
+            return None
+        walk = _new_walk(header)
+        walk.feed(plain, True)
+    except ValueError, BrokerError:
+        return None
+    walked = WalkedBatch(batch)
+    walked.result = walk
     return walked
 
 
@@ -116,7 +134,7 @@ def _checked_header(batch: Buffer) -> BatchHeader:
         if size_bytes >= HEADER_BYTES and batch[MAGIC_AT] == MAGIC:
             header = BatchHeader._make(BATCH_HEADER.unpack_from(batch))
             if header.size_bytes == size_bytes and header.crc == crc32c(batch[CRC_START:]):
-                raise caused(_invalid(error), error)
+                raise _invalid(error) from error
         raise
     if header.attributes & TIMESTAMP_TYPE_BIT:  # `check_client_records` clears it
         header = header._replace(attributes=header.attributes ^ TIMESTAMP_TYPE_BIT)
@@ -156,7 +174,7 @@ def _walk_now(batch: Buffer, header: BatchHeader) -> Walk:
         records = batch[HEADER_BYTES:]
         walk.feed(records if type(records) is bytes else bytes(records), True)
     except ValueError as error:
-        raise caused(_invalid(error), error)
+        raise _invalid(error) from error
     return walk
 
 
@@ -168,7 +186,7 @@ def _walk(batch: Buffer, header: BatchHeader) -> WalkSteps[Walk]:
             walk.feed(chunk, is_last)
             yield len(chunk)
     except ValueError as error:
-        raise caused(_invalid(error), error)
+        raise _invalid(error) from error
     return walk
 
 

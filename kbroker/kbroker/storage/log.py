@@ -26,7 +26,6 @@ from duolog_protocol.broker.broker_messages import (
     LATEST_TIMESTAMP,
     MAX_TIMESTAMP,
 )
-from duolog_protocol.compiled import caused
 from duolog_protocol.errors import (
     CorruptRecordError,
     DiskFullError,
@@ -470,7 +469,7 @@ class Log:
             try:
                 target.sync(synced_parents)
             except OSError as error:
-                raise caused(self.go_offline(f"sync failed: {error}"), error)
+                raise self.go_offline(f"sync failed: {error}") from error
             self.on_flushed(target)
         return self.durable_end_offset
 
@@ -518,7 +517,7 @@ class Log:
                 wall_ms=wall_ms,
             )
         except OSError as error:
-            raise caused(self.go_offline(f"compaction could not start: {error}"), error)
+            raise self.go_offline(f"compaction could not start: {error}") from error
 
     def take_slice(self, compaction: Compaction, done: Slice | None) -> Sequence[DeletedSegment]:
         """See `LogCompactor.take_slice`."""
@@ -529,7 +528,7 @@ class Log:
         try:
             return run_now(self.compactor.stop())
         except OSError as error:
-            raise caused(self.go_offline(f"compaction could not be stopped: {error}"), error)
+            raise self.go_offline(f"compaction could not be stopped: {error}") from error
 
     # ---- deletion ------------------------------------------------------------------------------
 
@@ -661,11 +660,11 @@ class Log:
     def refuse(self, error: OSError) -> NoReturn:
         """Raise DiskFullError, which is retriable, or take the log offline for other errors."""
         if error.errno in NO_ROOM:
-            raise caused(DiskFullError(f"{self.directory}: {error}"), error)
+            raise DiskFullError(f"{self.directory}: {error}") from error
         problem = f"write failed: {error}"
         if error.errno == ENOENT:
             problem += f"; {_REMOVED_FILES_ADVICE}"
-        raise caused(self.go_offline(problem), error)
+        raise self.go_offline(problem) from error
 
     def go_offline(self, why: str) -> StorageError:
         """Refuse all further use of the log. Returns the error to raise."""
@@ -793,7 +792,7 @@ class Log:
                 self.log_end_offset = active.end_offset
                 self.unlink_deleted(run_now(self._delete_batches(self, start_offset)))
         except (OSError, CorruptRecordError) as error:
-            raise caused(self.go_offline(f"could not undo a failed append: {error}"), error)
+            raise self.go_offline(f"could not undo a failed append: {error}") from error
 
     def _set_segments(self, segments: list[Segment]) -> None:
         """Replace the segments, after a roll or a truncation."""

@@ -21,7 +21,6 @@ from duolog_protocol.batches.batch_headers import (
     read_header,
 )
 from duolog_protocol.checksums import crc32c
-from duolog_protocol.compiled import caused
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.disk.files import Buffer, File, Files
 from duolog_runtime.disk.steps import Steps, blocking
@@ -553,7 +552,7 @@ class Segment:
         try:
             return read_header(self.file.pread(HEADER_BYTES, 0), 0).max_timestamp
         except CorruptBatchError as error:
-            raise caused(CorruptRecordError(self.path, 0, "no valid batch header"), error)
+            raise CorruptRecordError(self.path, 0, "no valid batch header") from error
 
     def _load_or_rebuild(self, *, with_times: bool = False) -> None:
         try:

@@ -178,10 +178,11 @@ def iter_headers(
     position = start
     while end - position >= HEADER_BYTES:
         header = read_header(buffer, position)
-        if position + header.size_bytes > end:
+        batch_end = position + LOG_OVERHEAD_BYTES + header.batch_length
+        if batch_end > end:
             return
         yield position, header
-        position += header.size_bytes
+        position = batch_end
 
 
 def validate_client_batch(header: BatchHeader, size_bytes: int) -> None:

@@ -10,7 +10,7 @@ Source: KIP-110 and the stream formats that the Java client and librdkafka write
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import IntEnum
 from functools import cache
 from importlib import import_module
@@ -23,6 +23,7 @@ from ..errors import UnsupportedCompressionTypeError
 MAX_DECOMPRESSED_BYTES: Final = (1 << 31) - 1
 """Default limit of `decompress`: the largest size that the record format can express."""
 CHUNK_BYTES: Final = 64 * 1024
+_SMALL_BYTES: Final = 8 * 1024
 _SNAPPY_JAVA_MAGIC: Final = b"\x82SNAPPY\x00"
 _SNAPPY_JAVA_HEADER: Final = _SNAPPY_JAVA_MAGIC + (1).to_bytes(4, "big") * 2
 _SNAPPY_BLOCK_BYTES: Final = 32 * 1024
@@ -147,6 +148,8 @@ def decompress(codec: Codec, data: Buffer, max_bytes: int = MAX_DECOMPRESSED_BYT
     """Decompress the records of a batch. Raises DecompressionError."""
     if codec == Codec.NONE:
         return bytes(data)
+    if (whole := decompress_small(codec, data, max_bytes)) is not None:
+        return whole
     chunks: list[bytes] = []
     size_bytes = 0
     for chunk in decompress_in_chunks(codec, data, max_bytes):
@@ -155,6 +158,70 @@ def decompress(codec: Codec, data: Buffer, max_bytes: int = MAX_DECOMPRESSED_BYT
             raise _too_large(codec, max_bytes)
         chunks.append(chunk)
     return b"".join(chunks)
+
+
+def decompress_small(codec: int, data: Buffer, max_bytes: int) -> bytes | None:
+    """Decompress one small frame or block with a single call of its library.
+
+    Returns None for anything else, also for damaged data, which `decompress_in_chunks` explains.
+    """
+    if len(data) > _SMALL_BYTES or codec not in _AT_ONCE:
+        return None
+    return _AT_ONCE[codec](data, min(max_bytes, CHUNK_BYTES))
+
+
+def _gzip_at_once(data: Buffer, max_bytes: int) -> bytes | None:
+    frame = zlib.decompressobj(_GZIP_WINDOW)
+    try:
+        whole = frame.decompress(data, max_bytes or 1)
+    except zlib.error:
+        return None
+    return whole if frame.eof and not frame.unused_data and len(whole) <= max_bytes else None
+
+
+def _snappy_at_once(data: Buffer, max_bytes: int) -> bytes | None:
+    if data[:8] == _SNAPPY_JAVA_MAGIC:
+        if int.from_bytes(data[16:20]) != len(data) - 20:
+            return None
+        data = data[20:]
+    cramjam = _library("cramjam")
+    block = bytes(data)
+    try:
+        if cramjam.snappy.decompress_raw_len(block) > max_bytes:
+            return None
+        return bytes(cramjam.snappy.decompress_raw(block))
+    except cramjam.DecompressionError:
+        return None
+
+
+def _lz4_at_once(data: Buffer, max_bytes: int) -> bytes | None:
+    if not _has_lz4():
+        return None
+    frames = _library("lz4.frame")
+    try:
+        context = frames.create_decompression_context()
+        whole, used_bytes, is_at_end = frames.decompress_chunk(context, data, max_bytes)
+    except RuntimeError:
+        return None
+    return whole if is_at_end and used_bytes == len(data) else None
+
+
+def _zstd_at_once(data: Buffer, max_bytes: int) -> bytes | None:
+    zstd = _zstd()
+    frame = zstd.ZstdDecompressor()
+    try:
+        whole: bytes = frame.decompress(data, max_bytes)
+    except zstd.ZstdError:
+        return None
+    return whole if frame.eof and not frame.unused_data else None
+
+
+_AT_ONCE: Final[dict[int, Callable[[Buffer, int], bytes | None]]] = {
+    Codec.GZIP: _gzip_at_once,
+    Codec.SNAPPY: _snappy_at_once,
+    Codec.LZ4: _lz4_at_once,
+    Codec.ZSTD: _zstd_at_once,
+}
 
 
 def decompress_in_chunks(

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from .batch_headers import LOG_APPEND_TIME
+from .batch_headers import TIMESTAMP_TYPE_BIT, BatchHeader
 from .record_runs import MIN_RUN
 from .varints import decode_varint
 
@@ -29,8 +29,13 @@ Headers = tuple[tuple[str, bytes | None], ...]
 
 
 def read_columns(
-    data: bytes, position: int, size: int, header: Any, read_run: Any, skips_headers: bool = False
-) -> Any:
+    data: bytes,
+    position: int,
+    size: int,
+    header: BatchHeader,
+    read_run: Any,
+    skips_headers: bool = False,
+) -> tuple[list[Any], list[Any], list[Any], list[Any], list[Any]]:
     """Return the fields of `Columns` for the records in [position, size).
 
     `read_run` is the function of `record_runs`, or None. With `skips_headers`, a record's headers
@@ -170,7 +175,7 @@ def read_columns(
         raise ValueError(f"its records end {position - size:+} bytes from the end of the batch")
     if count and count - 1 + excess > header.last_offset_delta:
         raise ValueError(f"a record is above its last offset {header.last_offset}")
-    if header.timestamp_type == LOG_APPEND_TIME:
+    if header.attributes & TIMESTAMP_TYPE_BIT:
         timestamps = [header.max_timestamp] * count
     return _offsets(header.base_offset, count, holes), timestamps, keys, values, headers_column
 
@@ -181,6 +186,8 @@ def _offsets(base_offset: int, count: int, holes: list[tuple[int, int]]) -> list
     They are consecutive except at `holes`, pairs (index, difference between offset delta and
     index).
     """
+    if count == 1 and not holes:
+        return [base_offset]
     if not holes:
         return list(range(base_offset, base_offset + count))
     offsets: list[int] = []

@@ -183,17 +183,18 @@ async def test_a_copy_stops_at_a_refused_record_and_continues_with_or_without_it
 
 
 async def test_a_copy_reports_what_it_cannot_read_or_return(duolog, monkeypatch):
+    damaged = bytes(4096)  # too large to be joined with the next batch
     await duolog("topic", "create", "t", "-p", "1")
     await duolog("topic", "create", "u", "-p", "1", "-c", "cleanup.policy=compact")
     origin = {"dead_letter.topic": "u"}
     async with Producer(bootstrap_servers=duolog.cluster.bootstrap_servers) as producer:
-        await producer.send_and_wait("t", b"damaged", b"k", headers=origin)
+        await producer.send_and_wait("t", damaged, b"k", headers=origin)
         await producer.send_and_wait("t", b"no origin", b"k")
         await producer.send_and_wait("t", b"good", b"k", headers=origin)
 
     def decode(*arguments, **keywords):
         columns = decode_columns(*arguments, **keywords)
-        if columns.values[0] == b"damaged":
+        if columns.values[0] == damaged:
             raise CorruptBatchError("damaged batch")
         return columns
 

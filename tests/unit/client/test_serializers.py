@@ -19,7 +19,7 @@ from duolog import (
     RequestTimeoutError,
     WithContext,
 )
-from duolog_protocol.compiled import caused
+from tests.harness.errors import caused
 
 from .sim_support import simulated
 

@@ -2,8 +2,8 @@
 
 The module guarantees that the position is the offset of the next record to return, that data
 requested before a seek is dropped, and that no damaged record is skipped. A batch is decoded as a
-whole when its first record is needed. Source: Kafka's SubscriptionState and CompletedFetch; KIP-74,
-KIP-98 (aborted transactions), KIP-320 (truncation).
+whole when its first record is needed, and small ones together with the next ones. Source: Kafka's
+SubscriptionState and CompletedFetch; KIP-74, KIP-98 (aborted transactions), KIP-320 (truncation).
 
 A partition is in one of four states. It needs the group's committed offset; it needs an offset that
 a broker must look up for the timestamp in `reset_timestamp`; it has a position; or it has failed.
@@ -25,8 +25,15 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers, read_header
-from duolog_protocol.batches.record_decoding import Record, control_type, decode_records
+from duolog_protocol.batches.batch_headers import (
+    HEADER_BYTES,
+    LOG_OVERHEAD_BYTES,
+    BatchHeader,
+    CorruptBatchError,
+    check_batch,
+    read_header,
+)
+from duolog_protocol.batches.record_decoding import Record, control_type, records_of
 from duolog_protocol.broker.broker_messages import (
     EARLIEST_TIMESTAMP,
     LATEST_TIMESTAMP,
@@ -35,7 +42,6 @@ from duolog_protocol.broker.broker_messages import (
     FetchPartition,
     FetchPartitionResponse,
 )
-from duolog_protocol.codec import Piece
 from duolog_protocol.errors import Error, OffsetOutOfRangeError
 from duolog_protocol.types import TopicPartition
 
@@ -58,6 +64,8 @@ _ABORT_MARKER: Final = 0
 _OFFSET: Final[int] = Record._fields.index("offset")
 NO_EPOCH: Final = -1
 MAX_EPOCHS_REMEMBERED: Final = 32
+MIN_DECODED_BYTES: Final = 64 * 1024
+"""Estimated memory of the records up to which further batches are decoded in the same step."""
 NO_LIMIT: Final = 1 << 61
 _NUMBERS: Final = itertools.count()
 
@@ -75,7 +83,7 @@ class _Fetched:
 
     __slots__ = ("aborted", "aborting", "data", "position", "size_bytes")
 
-    def __init__(self, data: Piece, size_bytes: int, aborted: Iterable[AbortedTransaction]) -> None:
+    def __init__(self, data: bytes, size_bytes: int, aborted: Iterable[AbortedTransaction]) -> None:
         self.data = data
         self.size_bytes = size_bytes
         """Size of the complete batches; an incomplete batch after them is ignored."""
@@ -195,13 +203,13 @@ class PartitionPosition:
         self.buffered_bytes = 0
         self._fetched: deque[_Fetched] = deque()
         self._ready: list[Any] = []
-        """Records of the last decoded batch, until all of them are returned."""
+        """Records of the last decoded batches, until all of them are returned."""
         self.decoded_bytes = 0
         """Estimated memory of those records."""
         self.taken_bytes = 0
         """Estimated memory of the result of the last `take`."""
         self._ready_position = 0
-        """Start of the last decoded batch in its response."""
+        """Start of the first of these batches in its response."""
         self._ready_at = 0
         self._after_ready = 0
 
@@ -341,27 +349,30 @@ class PartitionPosition:
             return
         if not len(result.records):
             return
+        data = bytes(result.records)  # a view would keep the whole response, for any partition
         try:
-            size_bytes, next_offset = self._scan(result.records)
+            size_bytes, next_offset = self._scan(data)
         except CorruptBatchError as error:
             self._fail_at(offset, error)
             return
         if next_offset <= offset:
             self._fail_at(offset, CorruptBatchError("no complete batch contains this offset"))
             return
-        # A view would keep the whole response in memory, until its slowest partition is read.
-        fetched = _Fetched(bytes(result.records), size_bytes, result.aborted_transactions)
+        fetched = _Fetched(data, size_bytes, result.aborted_transactions)
         self._fetched.append(fetched)
         self.buffered_bytes += size_bytes
         self.fetch_offset = next_offset
 
-    def _scan(self, data: Piece) -> tuple[int, int]:
+    def _scan(self, data: bytes) -> tuple[int, int]:
         """Note the epochs of the complete batches. Returns their size and the offset after them."""
         end, next_offset = 0, -1
         epoch = self.epoch_before(self.fetch_offset)
-        for position, header in iter_headers(data):
-            end = position + header.size_bytes
-            next_offset = header.next_offset
+        while len(data) - end >= HEADER_BYTES:
+            header = read_header(data, end)
+            if end + LOG_OVERHEAD_BYTES + header.batch_length > len(data):
+                break
+            end += LOG_OVERHEAD_BYTES + header.batch_length
+            next_offset = header.base_offset + header.last_offset_delta + 1
             if header.leader_epoch != epoch:
                 epoch = header.leader_epoch
                 self._epochs.append((epoch, header.base_offset))
@@ -523,32 +534,44 @@ class PartitionPosition:
                 self.response_count += 1
                 self.buffered_bytes -= fetched.size_bytes
                 continue
-            header = read_header(fetched.data, fetched.position)
             assert self.position is not None, (self.topic, self.partition)
-            if decoder.read_committed and self._is_aborted(fetched, header):
-                records = []
-            else:
-                records = decode_records(
-                    fetched.data,
-                    fetched.position,
-                    topic=self.topic,
-                    partition=self.partition,
-                    start_offset=self.position,
-                    cls=decoder.cls,
-                    check_crc=decoder.check_crc,
-                )
             self._ready_position = fetched.position
-            fetched.position += header.size_bytes
-            after = max(self.position, header.next_offset)
-            if records:
-                self._ready, self._after_ready = records, after
-                self.decoded_bytes = decoded_size(header, records)
+            self._after_ready = self.position
+            self._decode_one(fetched, decoder)
+            if self._ready:
+                self._decode_following(fetched, decoder)
                 return True
             # a control batch, an aborted batch, or one whose records were compacted away
-            self.position = after
+            self.position = self._after_ready
         return False
 
-    def _is_aborted(self, fetched: _Fetched, header: Any) -> bool:
+    def _decode_following(self, fetched: _Fetched, decoder: Decoder) -> None:
+        """Add the next batches while few records are ready."""
+        if fetched.aborted or fetched.aborting:
+            return  # `drop_decoded` could not go back to an earlier state of the transactions
+        try:
+            while self.decoded_bytes < MIN_DECODED_BYTES and not fetched.is_at_end:
+                self._decode_one(fetched, decoder)
+        except CorruptBatchError:
+            return  # it is raised again when this batch is the first
+
+    def _decode_one(self, fetched: _Fetched, decoder: Decoder) -> None:
+        """Add the records of the next batch. Raises CorruptBatchError, and then changes nothing."""
+        data, position = fetched.data, fetched.position
+        header = check_batch(data, position) if decoder.check_crc else read_header(data, position)
+        may_be_aborted = bool(fetched.aborted) or bool(fetched.aborting)
+        if not (may_be_aborted and decoder.read_committed and self._is_aborted(fetched, header)):
+            records = records_of(
+                data, position, header, self.topic, self.partition, self._after_ready, decoder.cls
+            )
+            if records:
+                self._ready += records
+                self.decoded_bytes += decoded_size(header, records)
+        fetched.position += LOG_OVERHEAD_BYTES + header.batch_length
+        next_offset = header.base_offset + header.last_offset_delta + 1
+        self._after_ready = max(self._after_ready, next_offset)
+
+    def _is_aborted(self, fetched: _Fetched, header: BatchHeader) -> bool:
         while fetched.aborted and fetched.aborted[0].first_offset <= header.last_offset:
             fetched.aborting.add(fetched.aborted.popleft().producer_id)
         if not header.is_transactional:

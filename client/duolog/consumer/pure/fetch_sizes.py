@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from duolog_protocol.batches.batch_headers import BatchHeader
+from duolog_protocol.batches.batch_headers import CODEC_MASK, LOG_OVERHEAD_BYTES, BatchHeader
 from duolog_protocol.batches.record_decoding import Record
 
 DECODED_RECORD_BYTES: Final = 250
@@ -30,12 +30,12 @@ def max_result_bytes(fetch_max_bytes: int) -> int:
     return max(fetch_max_bytes, MIN_RESULT_BYTES)
 
 
-def decoded_size(header: BatchHeader, records: list[tuple[Any, ...]]) -> int:
+def decoded_size(header: BatchHeader, records: list[Any]) -> int:
     """Estimate the memory of one or more records that were decoded from a batch, in bytes."""
     header_count = len(records[0][_HEADERS])
     size_bytes = len(records) * (DECODED_RECORD_BYTES + header_count * DECODED_HEADER_BYTES)
-    if not header.codec:
-        return size_bytes + header.size_bytes
+    if not header.attributes & CODEC_MASK:
+        return size_bytes + LOG_OVERHEAD_BYTES + header.batch_length
     for record in records:
         size_bytes += len(record[_KEY] or b"") + len(record[_VALUE] or b"")
         if record[_HEADERS]:

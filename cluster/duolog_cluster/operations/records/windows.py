@@ -23,6 +23,7 @@ from duolog_protocol.batches.batch_headers import (
     CorruptBatchError,
     check_crc,
 )
+from duolog_protocol.batches.batch_joining import Stretch, joined_batches
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Columns, decode_columns
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
@@ -58,7 +59,7 @@ class Unread:
 
 
 class Batch(NamedTuple):
-    """A stored batch whose checksum is correct, and the wanted part of its offsets."""
+    """A batch whose checksum is correct, or several joined ones, and the wanted offsets of it."""
 
     tp: TopicPartition
     data: Buffer
@@ -67,6 +68,7 @@ class Batch(NamedTuple):
     start: int
     end: int
     transaction: str
+    stored_codec: int = 0
 
     @property
     def is_whole(self) -> bool:
@@ -105,10 +107,11 @@ class Window:
         self, fetched: FetchPartitionResponse, lowest: int, *, is_stable: bool
     ) -> None:
         """Add the next batches. The first one can move the start back, as far as `lowest`."""
-        data, tp = fetched.records, TopicPartition(fetched.topic, fetched.partition)
-        self.size_bytes += len(data)
-        for count, (at, header, is_aborted) in enumerate(batches_of(fetched), 1):
-            if not count % _BATCHES_PER_TURN:
+        tp = TopicPartition(fetched.topic, fetched.partition)
+        self.size_bytes += len(fetched.records)
+        for count, (stretch, is_aborted) in enumerate(_stretches(fetched, self.wanted_end), 1):
+            data, at, header = stretch.data, stretch.position, stretch.header
+            if stretch.is_joined or not count % _BATCHES_PER_TURN:
                 await asyncio.sleep(0)
             if self.end >= self.wanted_end:
                 return
@@ -120,7 +123,10 @@ class Window:
                 start = self.end
             self.end = end
             try:
-                check_crc(data, at, header)
+                if stretch.is_joined:
+                    self.size_bytes += len(data)
+                else:
+                    check_crc(data, at, header)
             except CorruptBatchError as error:
                 self.problems.append(_skipped(tp, error))
                 continue
@@ -132,7 +138,19 @@ class Window:
                 outcome = "aborted" if is_aborted else "committed"
                 state = outcome if is_stable else "unstable"
             if header.records_count and start < end:
-                self.batches.append(Batch(tp, data, at, header, start, end, state))
+                self.batches.append(
+                    Batch(tp, data, at, header, start, end, state, stretch.stored_codec)
+                )
+
+
+def _stretches(fetched: FetchPartitionResponse, end_offset: int) -> Iterator[tuple[Stretch, bool]]:
+    """Yield the batches, each with whether its transaction was aborted."""
+    if fetched.aborted_transactions:
+        for at, header, is_aborted in batches_of(fetched):
+            yield Stretch(fetched.records, at, header, False), is_aborted
+    else:
+        for stretch in joined_batches(fetched.records, end_offset):
+            yield stretch, False
 
 
 def _skipped(tp: TopicPartition, error: CorruptBatchError) -> str:
@@ -260,7 +278,7 @@ class WindowReader:
         if self._is_committed_only:
             self.has_skipped |= any(x.transaction == "unstable" for x in window.batches)
             window.batches = deque(x for x in window.batches if x.transaction in ("", "committed"))
-        codecs = Counter(x.header.codec for x in window.batches if x.transaction != "aborted")
+        codecs = Counter(x.stored_codec for x in window.batches if x.transaction != "aborted")
         self.codecs.update({_CODEC_NAMES[x]: n for x, n in codecs.items() if x in _CODEC_NAMES})
 
     def decode(

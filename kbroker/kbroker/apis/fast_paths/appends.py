@@ -7,12 +7,13 @@ the batches and waits for their acknowledgement, as the normal handler `DataApis
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from duolog_protocol.batches.batch_headers import CODEC_AT, CODEC_MASK, HEADER_BYTES
 from duolog_protocol.broker.broker_messages import ProducePartition
 
 from ...network.fast_paths import FallBack
+from ...produce.record_validation import walk_small
 from ...replication.delayed import DelayedProduce
 
 if TYPE_CHECKING:
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
     from ...replication.delayed import Waits
     from ...replication.replica import Appended
     from ...replication.replica_manager import ReplicaManager
+
+_SMALL_BYTES: Final = 16 * 1024
+"""Size of a request's decompressed records up to which admission alone limits the work."""
 
 
 class RecordWalker(Protocol):
@@ -76,13 +80,24 @@ class Appends:
 
         # `_walk` decompresses and checks the records. That blocks the event loop, so it raises
         # FallBack once the time allowed for this turn of the loop is used up.
-        if is_compressed:
+        if is_compressed and not self._walk_small(batches):
             self._walk(batches)
 
         return [
             self._replicas.append_to(batch.key, batch.records, acks, None, is_legacy)
             for batch in batches
         ]
+
+    def _walk_small(self, batches: list[PartitionBatch]) -> bool:
+        """Decompress and check the records at once. Returns false if that was not enough."""
+        max_bytes = _SMALL_BYTES // len(batches)
+        for batch in batches:
+            records: bytes = batch.records
+            walked = walk_small(records, max_bytes) if len(records) <= max_bytes else None
+            if walked is None:
+                return False
+            batch.records = walked
+        return True
 
     def _walk(self, batches: list[PartitionBatch]) -> None:
         """Let the validator decompress and check the records, within its limit for one turn."""

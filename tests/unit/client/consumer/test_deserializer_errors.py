@@ -11,7 +11,7 @@ from urllib.request import urlopen
 import pytest
 
 from duolog.consumer.deserializer_errors import DeserializerErrors
-from duolog_protocol.compiled import caused
+from tests.harness.errors import caused
 
 BODY = b'{"error_code": 1, "message": "no"}'
 OUTAGES = ("408", "429", "500", "502", "503", "504", "closed", "cut", "cut-chunk")

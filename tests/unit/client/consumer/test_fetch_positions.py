@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from duolog.consumer.pure.fetch_positions import Decoder, PartitionPosition
+from duolog.consumer.pure.fetch_positions import MIN_DECODED_BYTES, Decoder, PartitionPosition
 from duolog.delivery_errors import NoOffsetForPartitionError, RecordDecodeError
 from duolog.values import ConsumerRecord
 from duolog_protocol.batches.records import BatchBuilder
@@ -211,3 +211,12 @@ def test_records_before_a_deserializer_error_are_returned() -> None:
     position.seek(3)
     position.on_fetched(3, answer(batch(0, b"a", b"b", b"bad", b"c")), None)
     assert taken(position, decoder=decoder) == [(3, b"c")]
+
+
+def test_small_batches_are_decoded_together_but_not_all_at_once() -> None:
+    position = at(0, b"".join(batch(offset, b"v") for offset in range(2_000)))
+    assert taken(position, 1) == [(0, b"v")]
+    assert position.position == 1
+    assert MIN_DECODED_BYTES <= position.decoded_bytes < 2 * MIN_DECODED_BYTES
+    position.drop_decoded()
+    assert taken(position, 5_000) == [(offset, b"v") for offset in range(1, 2_000)]

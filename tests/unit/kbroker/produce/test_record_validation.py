@@ -10,7 +10,7 @@ from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.errors import InvalidRecordError, InvalidTimestampError
-from kbroker.produce.record_validation import check_client_records, walk_ahead
+from kbroker.produce.record_validation import check_client_records, walk_ahead, walk_small
 from tests.unit.protocol.batches.batch_samples import (
     GOLDEN_RECORDS,
     MAGIC_1,
@@ -156,3 +156,16 @@ def test_a_producer_chooses_neither_the_offset_nor_the_clock() -> None:
     batch, expected = bytearray(build(GOLDEN_RECORDS, attributes=8)), build(GOLDEN_RECORDS)
     assert check_client_records(batch, wall_ms=0) == check_batch(expected)
     assert batch == expected
+
+
+@pytest.mark.parametrize("codec", [codec for codec in Codec if codec])
+def test_only_a_small_valid_batch_is_walked_at_once(codec: Codec) -> None:
+    batch = batch_of((START_MS + 5, b"k"), (START_MS, None), codec=codec)
+    walked = walk_small(bytes(batch), 100)
+    assert walked == batch
+    assert (walked.result.max_timestamp, walked.result.lacks_key) == (START_MS + 5, True)
+
+    too_few = claiming(batch, START_MS, bytes(batch_of((START_MS, b"k"), codec=codec)[61:]))
+    assert walk_small(bytes(too_few), 100) is None
+    assert walk_small(bytes(batch[:-1]) + bytes([batch[-1] ^ 1]), 100) is None
+    assert walk_small(bytes(batch), 10) is None

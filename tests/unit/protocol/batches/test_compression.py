@@ -253,3 +253,12 @@ def test_a_python_without_zstd_refuses_that_codec(monkeypatch: pytest.MonkeyPatc
     ):
         with pytest.raises(UnsupportedCompressionTypeError, match="which this Python lacks"):
             use()
+
+
+@pytest.mark.parametrize("codec", CODECS)
+def test_a_single_call_decompresses_only_a_whole_frame_within_the_limit(codec: Codec) -> None:
+    packed = compress(codec, TEXT)
+    assert compression.decompress_small(codec, packed, MIB) == TEXT
+    for unusual in (packed[:-1], packed + packed, packed + b"\0", b""):
+        assert compression.decompress_small(codec, unusual, MIB) is None
+    assert compression.decompress_small(codec, packed, len(TEXT) - 1) is None

@@ -59,7 +59,7 @@ def golden() -> list[tuple[str, str, bytes]]:
 @pytest.fixture(autouse=True, params=["runs", "no runs"])
 def runs(request, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the interpreted form searches for runs, but both forms can."""
-    monkeypatch.setattr(record_decoding, "_HAS_RUNS", request.param == "runs")
+    monkeypatch.setattr(record_decoding, "_find_run", read_run if request.param == "runs" else None)
 
 
 def test_the_golden_file_has_every_writer_and_codec() -> None:
@@ -105,7 +105,7 @@ def test_decoding_without_runs_gives_the_same_records(
 ) -> None:
     batch = build(random_samples(random.Random(seed)))
     quick = decode_columns(batch)
-    monkeypatch.setattr(record_decoding, "read_run", lambda *_, **__: None)
+    monkeypatch.setattr(record_decoding, "_find_run", lambda *_, **__: None)
     assert decode_columns(batch) == quick
 
 
@@ -115,8 +115,7 @@ class RunSearches:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.limits: list[int] = []
         self.found: list[int] = []
-        monkeypatch.setattr(record_decoding, "_HAS_RUNS", True)
-        monkeypatch.setattr(record_decoding, "read_run", self)
+        monkeypatch.setattr(record_decoding, "_find_run", self)
 
     def __call__(self, *args: Any, limit: int, end: int) -> Run | None:
         run = read_run(*args, limit=limit, end=end)
@@ -200,7 +199,7 @@ def test_decoding_without_runs_refuses_the_same_batches(
             return None
 
     quick = list(map(outcome, batches))
-    monkeypatch.setattr(record_decoding, "read_run", lambda *_, **__: None)
+    monkeypatch.setattr(record_decoding, "_find_run", lambda *_, **__: None)
     assert list(map(outcome, batches)) == quick
     assert None in quick
 
