@@ -23,6 +23,7 @@ from pathlib import Path
 from duolog import Admin, Consumer, NewTopic, Processor, Producer
 from duolog_cluster.testing import BlockingCluster
 from tests.harness.apache_clusters import kafka_cluster
+from tests.harness.waits import wait
 
 PARTITION_COUNT = 4
 KEY_COUNT = 100
@@ -81,12 +82,12 @@ class Run:
                 (group,) = await admin.describe_consumer_groups("totals")
                 if sum(bool(member.assignment) for member in group.members) == 2:
                     return
-                await asyncio.sleep(0.1)
+                await wait(0.1)
 
     async def kill_one(self, count):
         """Kill an instance in the middle of its work. Returns the seconds until all is handled."""
         await self.send(count - KEY_COUNT)
-        await asyncio.sleep(self.rng.random() * 0.1)
+        await wait(self.rng.random() * 0.1)
         victim = self.instances.pop(self.rng.randrange(2))
         victim.kill()
         killed_s = time.monotonic()
@@ -120,7 +121,7 @@ async def check(servers, record_count, kill_count):
                     instance.wait()
     print(f"{run.sent_count} records and {kill_count} kills gave exact totals")
     print(f"seconds until all had been handled after a kill: {min(waits):.1f} to {max(waits):.1f}")
-    print(f"{sum(wait <= RECOVERY_SECONDS for wait in waits)} were within {RECOVERY_SECONDS} s")
+    print(f"{sum(each <= RECOVERY_SECONDS for each in waits)} were within {RECOVERY_SECONDS} s")
 
 
 def main():

@@ -17,11 +17,12 @@ from typing import Any
 
 from duolog import Error, NewTopic, TopicPartition
 from duolog_cluster.sim import SimCluster
+from tests.harness.waits import wait
 from tests.sim.cluster.transaction_ledger import require
 
 
 async def _pause(rng: random.Random) -> None:
-    await asyncio.sleep(rng.choice([0, 0, 0.001, 0.02, 0.3]))
+    await wait(rng.choice([0, 0, 0.001, 0.02, 0.3]))
 
 
 async def _filled(cluster: SimCluster, topic: str, count: int) -> TopicPartition:
@@ -72,7 +73,7 @@ async def committing_worker(cluster: SimCluster, rng: random.Random) -> None:
         workers = []
         while batches := await consumer.getmany(timeout_ms=3_000, max_records=3):
             workers.append(asyncio.create_task(work(batches[partition][-1].offset + 1)))
-            await asyncio.sleep(rng.choice([0, 0.5, 3]))
+            await wait(rng.choice([0, 0.5, 3]))
         await asyncio.gather(*workers)
 
 
