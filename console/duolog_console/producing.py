@@ -21,9 +21,12 @@ from duolog_cluster.operations.records.copying import has_returned, note_returne
 from duolog_cluster.operations.records.dead_letters import origin_of, origin_partition
 from duolog_cluster.operations.records.targets import read_facts, sample_records
 from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Found, Shown, format_of
-from duolog_cluster.operations.records.write_check import WriteTarget, check_write, plan_write
-from duolog_protocol.batches.batch_headers import HEADER_BYTES
-from duolog_protocol.batches.records import record_size_bytes
+from duolog_cluster.operations.records.write_check import (
+    WriteTarget,
+    batch_bytes,
+    check_write,
+    plan_write,
+)
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
 from duolog_registry.serde import Framed, framed
@@ -180,7 +183,7 @@ async def _produce(call: Call) -> ChangePlan:
             except Error as error:
                 call.details["note"] = f"Resend would return this dead letter once more: {error}"
 
-    size_bytes = HEADER_BYTES + record_size_bytes(key, value, headers)
+    size_bytes = batch_bytes(key, value, headers)
     target.copies.count_records([size_bytes], [key], [None], lambda _: "this form")
     plan = plan_write([target], check_write(target, CopyOptions(topic.name, has_flags=False)))
     if letter is not None and await has_returned(call.brokers, letter, target.facts.topic_id):

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from duolog_cluster.operations.phrases import counted
-from duolog_cluster.operations.plans import ChangePlan
+from duolog_cluster.operations.plans import ChangePlan, Figure
 from duolog_registry import changes
 from duolog_registry.rest import checked_subject
 from duolog_registry.state import Record, State
@@ -82,17 +82,23 @@ async def _delete_subject(call: Call) -> ChangePlan:
     stored, live = state.existing(subject, deleted=True), state.versions(subject)
     delete = partial(changes.delete_subject, subject=subject)
 
+    # The first version identifies the subject. A further one only adds to the loss.
+    versions = [(x["version"], x["id"]) for x in stored]
+    plan.premises = dict.fromkeys(plan.premises, versions[0])
+    figure = partial(Figure, key=subject, extent=versions)
+
     # A permanent deletion needs a soft one first, which an earlier attempt may have made.
     edits = [partial(delete, permanent=False)]
     if call.get("permanent", str):
         edits = [*(edits if live else ()), partial(delete, permanent=True)]
-        plan.losses.append(
+        text = (
             f"This deletes {subject} with {counted(len(stored), 'version')} permanently. Records "
             "with these schemas can no longer be decoded, unless another subject has the same ones."
         )
+        plan.losses.append(figure(text))
     else:
-        versions = counted(len(live), "version")
-        plan.effects.append(f"This deletes {subject} with {versions}. Its records stay readable.")
+        text = f"This deletes {subject} with {counted(len(live), 'version')}."
+        plan.effects.append(figure(f"{text} Its records stay readable."))
     plan.add(subject, partial(_write, call, *edits))
     return plan
 

@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 from duolog import AclBinding, BlockingAdmin, BlockingProducer, BlockingZkClient, TopicPartition
 from duolog_cluster.testing import BlockingCluster
 from tests.browser.steps import DIALOG, open_dialog, press, shows
-from tests.harness.web_client import console_of
+from tests.harness.web_client import Http, console_of
 
 PLAN = f"{DIALOG} .plan"
 
@@ -57,6 +57,21 @@ def test_a_grown_loss_is_shown_until_the_topic_counts_as_busy(page, cluster, adm
     press(page, "Delete")
     shows(page, "Show internal topics")
     assert "busy" not in admin.list_topics()
+
+
+def test_a_further_version_of_a_subject_is_shown_before_its_deletion(page, cluster):
+    registry = Http(cluster.schema_registry_url)
+    registry.register("grown", '"int"')
+    page.goto("/schema?subject=grown")
+    open_dialog(page, "Delete subject")
+    shows(page, "This deletes grown with 1 version.", PLAN)
+    registry.register("grown", '"long"')
+    press(page, "Delete")
+    shows(page, "This deletes grown with 2 versions.", PLAN)
+    page.get_by_label("I have seen").check()
+    press(page, "Delete")
+    page.wait_for_url("**/schemas")
+    assert "grown" not in registry.get("/subjects")
 
 
 def test_limits_of_retention_show_their_losses(page, cluster, admin):

@@ -94,8 +94,9 @@ def _texts(node):
         case ast.Call(func=ast.Name(id="duolog"), args=[verb, *arguments]):
             if not any(isinstance(argument, ast.Starred) for argument in arguments):
                 yield f"`duolog {_text(verb)} {shlex.join(map(_text, arguments))}`"
-        case ast.Call(func=ast.Name(id="topic_change")):
-            yield f"`duolog topic alter {shlex.join(map(_text, node.args))}`"
+        case ast.Call(func=ast.Name(id="topic_change" | "change_of")):
+            if not any(isinstance(argument, ast.Starred) for argument in node.args):
+                yield f"`duolog topic alter {shlex.join(map(_text, node.args))}`"
         case ast.Call(func=ast.Name(id="ManualPage")):
             yield f"docs/{_text(node.args[0])}"
         case ast.Constant() | ast.JoinedStr():

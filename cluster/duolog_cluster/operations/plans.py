@@ -116,7 +116,7 @@ class ChangePlan:
             current[key] = _digest(identity)
             if seen.get(key, current[key]) != current[key]:
                 raise StateChangedError(
-                    f"{thing} has changed since it was shown, so nothing was done: look at it again"
+                    f"{thing} has changed since it was shown, so this has stopped: look at it again"
                 )
 
         effects: dict[str, str] = {}

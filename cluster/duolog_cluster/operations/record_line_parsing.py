@@ -24,7 +24,7 @@ _DAMAGED_BY_RPK: Final = re.compile(
     r'(?<!\\)\\ufffd.*"timestamp":-?\d+,"partition":\d+,"offset":\d+}'
 )
 _CONVERT: Final = "if the file is not UTF-8, convert it, for example with iconv"
-_EXPORT_AGAIN: Final = "export the records with `duolog consume --json-lines`"
+_EXPORT_AGAIN: Final = "export the records with `consume --exit --json-lines`"
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 

@@ -37,6 +37,8 @@ async def test_a_copy_stays_until_it_is_read_and_deleted_unless_the_log_has_its_
     assert [json.loads(each)["offset"] for each in lines] == list(range(12))
     assert "would restore 2 records in t-0" in await duolog("aside", "restore", broker_id, name)
     assert "only copy of 2 records: see" in await duolog.fails("aside", "delete", broker_id, name)
+    stale = "aside", "restore", broker_id, name, "--execute", "--fingerprint", "0"
+    assert "has changed since the preview" in await duolog.fails(*stale)
     for count in (2, 0):
         done = await duolog("aside", "restore", broker_id, name, "--execute")
         assert f"restored {count} records in t-0\n{12 - count} records in the partition" in done

@@ -17,6 +17,7 @@ from duolog_cluster.operations.cluster_state import ClusterReader
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
 from duolog_runtime.system import disk_space
+from tests.harness.advice import commands_in
 from tests.harness.moves import start_endless_move
 from tests.harness.ports import free_ports
 from tests.harness.waits import until
@@ -141,10 +142,9 @@ async def test_a_restarted_leader_is_elected_again_on_request(duolog: Shell) -> 
     preview = await duolog("cluster", "elect-leaders", "t", "--dry-run", "--json")
     assert json.loads(preview) == [{"topic": "t", "partition": 0}]
     assert await cluster.leader("t") is not first
-    assert "run `duolog cluster elect-leaders t:0`" in await duolog(
-        "cluster", "elect-leaders", "t", "--dry-run"
-    )
-    assert await duolog("cluster", "elect-leaders", "t:0") == "elected 1 new leader\n"
+    (words,) = commands_in(await duolog("cluster", "elect-leaders", "t", "--dry-run"))
+    assert (words[2], words[-1]) == ("--fingerprint", "t:0")
+    assert await duolog(*words) == "elected 1 new leader\n"
     assert await cluster.leader("t") is first
 
 

@@ -303,6 +303,48 @@ async def test_produce_counts_a_large_record_as_it_will_be_compressed(duolog):
     assert await duolog("consume", "t", "-e", "-f", "%S") == "50000"
 
 
+async def test_produce_takes_a_record_that_just_fits(duolog):
+    await duolog("topic", "create", "t", "-p", "1", "-c", "max.message.bytes=1000")
+    assert "1,001 bytes" in await duolog.fails("produce", "t", "-K:", given=b"k:" + b"b" * 930)
+    await duolog("produce", "t", "-K:", given=b"k:" + b"b" * 929)
+    assert await duolog("consume", "t", "-e", "-f", "%S") == "929"
+
+
+async def places(duolog, topic):
+    return sorted((await duolog("consume", topic, "-e", "-f", "%k=%p ")).split())
+
+
+async def test_a_key_that_fits_crc32_by_chance_moves_no_other_key(duolog):
+    for topic in "tu":
+        await duolog("topic", "create", topic, "-p", "6", "-c", "cleanup.policy=compact")
+    await duolog("produce", "t", "-K:", "-p", "0", given=b"d:smoke")
+    for topic in "tu":
+        await duolog("produce", topic, "-K:", given=lines(*(f"k{n}:v" for n in range(6))))
+    await duolog("produce", "t", "-K:", given=b"d:again")
+    assert await places(duolog, "t") == ["d=0", "d=0", *await places(duolog, "u")]
+
+
+async def test_a_named_partitioner_needs_no_consent(duolog):
+    given = lines(*(f"k{n}:v" for n in range(20)))
+    for topic, partitioner in ("t", "crc32"), ("u", "murmur2"):
+        await duolog("topic", "create", topic, "-p", "6")
+        await duolog("produce", topic, "-K:", "--partitioner", partitioner, given=given)
+    expected = sorted(await places(duolog, "t") + await places(duolog, "u"))
+    await duolog("produce", "t", "-K:", "--partitioner", "murmur2", given=given)
+    assert await places(duolog, "t") == expected
+
+
+async def test_a_stopped_pipe_does_not_deny_what_it_has_stored(duolog):
+    await duolog("topic", "create", "t", "-p", "1")
+    os.mkfifo(pipe := duolog.scratch / "pipe")
+    given = b'{"value":"%b"}\n' % (b"x" * 10_000) * 200 + b'{"value":"a","timestamp":5}\n'
+    writing = asyncio.to_thread(pipe.write_bytes, given)
+    _, done = await asyncio.gather(writing, duolog.try_("produce", "t", "-J", str(pipe)))
+    count = int(await duolog("topic", "count", "t"))
+    assert count and f"{count} records were stored" in done.errors
+    assert "Nothing more was changed" in done.errors
+
+
 async def test_a_failure_in_a_pipe_says_how_much_is_stored(duolog):
     await duolog("topic", "create", "t", "-p", "1")
     os.mkfifo(pipe := duolog.scratch / "pipe")

@@ -345,16 +345,17 @@ def test_each_command_and_route_that_changes_something_has_a_row():
 class Answering(io.StringIO):
     """A terminal whose user says yes, but only after somebody else has acted."""
 
-    def __init__(self, meanwhile):
-        super().__init__()
+    def __init__(self, meanwhile, answers="yes\n" * 9):
+        super().__init__(answers)
         self.meanwhile = meanwhile
 
     def isatty(self):
         return True
 
     def readline(self):
-        self.meanwhile()
-        return "yes\n"
+        if answer := super().readline():
+            self.meanwhile()
+        return answer
 
 
 @pytest.fixture(scope="module")
@@ -410,6 +411,28 @@ def test_a_namesake_is_left_alone(operator, monkeypatch, name):
     has_succeeded, said, changed = run_with_interference(operator, monkeypatch, NAMESAKES[name])
     assert not has_succeeded and operator.state() == changed, said
     assert re.search("has changed since|already exists|no such ACL", str(said)), said
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "change",
+    [
+        "topic copy keyed table",
+        'topic/resend "name": "keyed", "to": "table", "unread": [[0,0,1,0]]',
+    ],
+)
+def test_values_that_arrive_during_the_question_are_shown_first(operator, monkeypatch, change):
+    operator.cluster.create_topic("keyed", 1)
+    for topic in "keyed", "table":
+        operator.cluster.produce(topic, b"old", key=b"k")
+
+    def write_newer():
+        operator.cluster.produce("table", b"newer", key=b"k")
+
+    monkeypatch.setattr("sys.stdin", Answering(write_newer, "yes\n"))
+    has_succeeded, said = operator.run(change, write_newer)
+    assert not has_succeeded and "table has up to 2 records" in str(said), said
+    assert [x.value for x in operator.cluster.records("table")] == [b"old", b"newer"]
 
 
 @pytest.mark.slow

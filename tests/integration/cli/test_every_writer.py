@@ -114,6 +114,7 @@ def run(capsys, monkeypatch, tmp_path):
     """Return the output of a command, or raise `RefusalError`."""
 
     def command(*words, given=""):
+        capsys.readouterr()  # what the preparation has printed
         (tmp_path / "stdin").write_text(given)
         with (tmp_path / "stdin").open("rb") as stream:
             monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(stream))

@@ -125,6 +125,18 @@ async def test_a_target_that_would_lose_the_copies(user):
     assert await user.values("u") == ["a", "b" * 2000]
 
 
+async def test_a_target_that_would_replace_the_timestamps(user):
+    await user.start()
+    await user.types("topic alter t -c message.timestamp.type=LogAppendTime")
+    await user.paste("topic alter -c message.timestamp.type", await user.types("topic copy t u"))
+    await user.send(b"b")
+
+    said = await user.types("topic copy t u", code=1)
+    await user.paste("topic alter -c message.timestamp.type", said)
+    await user.types("topic copy t u")
+    assert await user.types("consume u -e -f %T") == await user.types("consume t -e -f %T")
+
+
 async def test_an_export_with_more_partitions_than_its_topic(user):
     await user.start()
     (file := user.shell.scratch / "saved.jsonl").write_text('{"value":"b","partition":2}')
@@ -147,6 +159,17 @@ async def test_unsafe_offsets_and_a_forgotten_throttle(user):
 
     assert "healthy" in await user.sees("topic alter", is_shown=False)
     assert "t,0,1" in await user.types("group export-offsets g")
+
+
+async def test_a_reassignment_in_a_znode_can_be_repeated_with_the_command(user):
+    cluster = await user.start(brokers=2)
+    move = {"topic": "t", "partition": 0, "replicas": [cluster.brokers[1].broker_id]}
+    (file := user.shell.scratch / "plan.json").write_text(json.dumps({"partitions": [move]}))
+    await user.types("zk create /admin/reassign_partitions")
+    said = await user.sees("is ignoring the request")
+    await user.paste("reassign execute", said, "--wait", PLAN_FILE=str(file))
+    assert await cluster.leader("t") is cluster.brokers[1]
+    assert await user.values() == ["a"]
 
 
 async def test_a_request_in_a_znode_is_reported_until_it_is_deleted(user):

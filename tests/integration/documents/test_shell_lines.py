@@ -17,7 +17,7 @@ import pytest
 
 from duolog_cluster.cli import zk
 from duolog_cluster.cli.common import Parser, _subcommands, add_bootstrap
-from duolog_cluster.cli.common.consent import add_consent
+from duolog_cluster.cli.common.consent import add_consent, add_fingerprint
 from duolog_cluster.cli.common.examples import _EXAMPLES
 from duolog_cluster.cli.common.usage import arguments_of
 from duolog_cluster.cli.main import VERBS
@@ -124,6 +124,7 @@ def test_each_flag_is_executed():
     """The flags that one function adds to many commands count once."""
     add_bootstrap(of_brokers := Parser())
     add_consent(of_brokers)
+    add_fingerprint(of_brokers)
     shared = {x.help for each in (of_brokers, zk._common()) for x in arguments_of(each)}
     tops = [import_module(f"duolog_cluster.{module}")._parser() for module, _ in VERBS.values()]
     missing = []

@@ -1,5 +1,7 @@
 """The warnings of a write, the partitions of keys, and the codec and order of a copy."""
 
+import zlib
+
 import pytest
 
 from duolog_cluster.cli.common.notices import wrapped
@@ -57,6 +59,7 @@ def written(*codecs):
 
 
 CRC32 = TO_U._replace(partitioner="crc32")
+FEW = [record(b"d", by="crc32", among=6)]
 CASES = [
     ("", keys(), {}),
     ("", keys(), {"partitions": 6}),
@@ -64,10 +67,13 @@ CASES = [
     ("", keys(by="crc32"), {}),
     ("", keys(by="crc32"), {"partitions": 6, "options": CRC32}),
     ("partitioner", keys(by="crc32"), {"partitions": 6}),
-    ("partitioner", keys(), {"partitions": 6, "options": CRC32}),
+    ("", keys(), {"partitions": 6, "options": CRC32}),
+    ("", keys(), {"partitions": 6, "present": FEW}),
+    ("partitioner", keys(by="crc32"), {"partitions": 6, "present": FEW}),
+    ("unknown-partitioner", keys(), {"partitions": 6, "present": FEW, "is_complete": False}),
     ("", keys(), {"options": TO_ORIGIN, "present": keys(by="crc32")}),
     ("", keys(), {"partitions": 6, "present": keys(by="fnv1a", among=6)}),
-    ("partitioner", keys(), {"partitions": 6, "present": keys(among=6), "options": CRC32}),
+    ("", keys(), {"partitions": 6, "present": keys(among=6), "options": CRC32}),
     ("", keys(), {"partitions": 6, "present": keys()}),
     ("unknown-partitioner", keys(), {"partitions": 6, "present": keys(), "is_complete": False}),
     (
@@ -160,3 +166,9 @@ def test_a_few_keys_prove_no_partitioner():
 
     sample.add([x.key for x in keyed[2:]], [x.partition for x in keyed[2:]], 3)
     assert sample.partition_of(keyed[1].key, 3, elsewhere) == keyed[1].partition
+
+
+def test_keys_from_before_a_topic_has_grown_prove_no_partitioner():
+    sample, old = KeySample(), [b"%d" % n for n in range(200) if not zlib.crc32(b"%d" % n) % 2]
+    sample.add(old, [0] * len(old), 2)
+    assert (sample.partitioners, sample.partitioner) == (["crc32"], "murmur2")

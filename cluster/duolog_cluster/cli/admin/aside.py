@@ -24,10 +24,10 @@ from duolog_runtime.clocks import RealClock
 
 from ...operations.cluster_state import counted, read_state
 from ...operations.plans import ChangePlan, Figure
-from ...operations.records.copy_routes import CopyOptions, route
+from ...operations.records.copy_routes import CopyOptions
 from ...operations.records.record_lines import line_of
 from ...operations.records.targets import read_target
-from ...operations.records.write_check import check_write, plan_write
+from ...operations.records.write_check import batch_bytes, check_write, place_of, plan_write
 from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.samples import calls_of
@@ -195,8 +195,11 @@ async def _plan_restore(admin: Brokers, options: argparse.Namespace) -> ChangePl
     choices = CopyOptions(copy.topic, has_flags=False)
 
     def add(record: Record) -> None:
-        routed = route(record, target.facts, target.facts, choices)
-        target.copies.add([routed], target.facts, needs_placement=False)
+        size_bytes = batch_bytes(record.key, record.value, record.headers)
+        time_ms = record.timestamp if record.timestamp >= 0 else None
+        target.copies.count_records(
+            [size_bytes], [record.key], [time_ms], lambda _: place_of(record)
+        )
         target.count_split([record.key], [record.partition])
         target.copies.note_places([record.key], [record.partition])
 

@@ -46,12 +46,14 @@ async def carry_out(
     *,
     is_confirmed: bool = False,
     previewed: str | None = None,
+    has_begun: bool = False,
     on_done: Callable[[str], None] = print_line,
 ) -> None:
     """Plan a change, apply it, and print its reports. Raises Error.
 
     `is_confirmed` is --yes, and `previewed` is --fingerprint. After each answer of the user,
-    `make_plan` is called again, and must read the targets again.
+    `make_plan` is called again, and must read the targets again. `has_begun` means that the
+    command has already applied another plan.
     """
     plan = await make_plan()
     if previewed not in (None, plan.short_fingerprint):
@@ -68,20 +70,21 @@ async def carry_out(
         for loss in _shortened(plan.losses):
             warn(loss)
 
+    nothing = "Nothing more" if has_begun else "Nothing"
     while must_ask and not review.is_covered:
         texts = _shortened([*review.losses.values(), *review.effects.values()])
         if not (sys.stdin and sys.stdin.isatty()):
-            raise Error(" ".join([*texts, "Nothing was changed: to accept this, add --yes"]))
+            raise Error(" ".join([*texts, f"{nothing} was changed: to accept this, add --yes"]))
         for text in texts:
             warn(text)
         if not await _is_accepted():
-            raise Error("the answer was not yes, so nothing was changed")
+            raise Error(f"the answer was not yes, so {nothing.lower()} was changed")
 
         fingerprint = review.fingerprint
         plan = await make_plan()
         review = plan.review(fingerprint)
         if not review.is_covered:
-            warn("nothing was done yet, because this has changed since the question")
+            warn(f"{nothing.lower()} was done yet, because this has changed since the question")
     await plan.apply(fingerprint, on_done)
 
 

@@ -16,12 +16,12 @@ from duolog import AuthorizationError, Error, Producer, UnknownTopicOrPartitionE
 from duolog.admin.batches import Brokers
 from duolog.producer.bulk import RecordColumns
 from duolog_protocol.batches.batch_headers import HEADER_BYTES
-from duolog_protocol.batches.compression import Codec, compress
+from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.records import record_size_bytes
 from duolog_protocol.errors import InvalidTopicError
 
 from ...operations.phrases import counted
-from ...operations.plans import ChangePlan
+from ...operations.plans import ChangePlan, no_change
 from ...operations.records.copy_routes import CopyOptions, TopicFacts
 from ...operations.records.key_placement import PARTITIONERS
 from ...operations.records.targets import preview_facts, read_facts, sample_records
@@ -29,6 +29,7 @@ from ...operations.records.write_check import (
     Survey,
     WriteTarget,
     WriteWarning,
+    batch_bytes,
     change_of,
     check_write,
     plan_write,
@@ -38,8 +39,6 @@ from .produce_input import RAISE_LIMIT, Chunk, InputFormat
 
 TOPIC_SECONDS: Final = 3.0
 """Maximum wait for the topic, in case another client is just creating it."""
-_SMALL_BYTES: Final = 16 * 1024
-"""Smaller records count with their full size, which saves compressing each one twice."""
 
 
 def add_partitioner(to: argparse.ArgumentParser) -> None:
@@ -73,7 +72,7 @@ class InputCheck:
         self._is_confirmed = is_confirmed
         self._target: WriteTarget | None = None
         self._survey = Survey(is_whole=is_whole)
-        self._has_keys = self._is_sampled = False
+        self._has_keys = self._is_sampled = self._has_begun = False
         self._last_partition_place = ""
         self._accepted: set[object] = set()
         """The losses that the user has seen."""
@@ -111,7 +110,7 @@ class InputCheck:
 
     async def add(self, chunk: Chunk, place_of: Callable[[int], str]) -> None:
         """Count records. Raises Error for one that the producer would refuse."""
-        labels, keys, values, _, partitions, timestamps = chunk.records
+        labels, keys, values, headers, partitions, timestamps = chunk.records
         if not labels:
             return
         sizes = _sizes_of(chunk.records)
@@ -121,13 +120,12 @@ class InputCheck:
                 f"bytes, but the maximum is {self._form.request_bytes:,}{RAISE_LIMIT}"
             )
 
-        # The topic's limit applies to the compressed batch.
+        # An estimate is cheap, but only the exact size of the compressed batch is a reason to stop.
         codec = Codec[(self._options.codec or "none").upper()]
-        may_matter_bytes = max(self._survey.largest_bytes, _SMALL_BYTES)
-        if codec is not Codec.NONE and size_bytes > may_matter_bytes:
-            for at, value in enumerate(values):
-                if value and sizes[at] > may_matter_bytes:
-                    sizes[at] -= max(len(value) - len(compress(codec, value)), 0)
+        if size_bytes > (limit_bytes := (await self.target()).facts.settings.max_message_bytes):
+            for at, estimate in enumerate(sizes):
+                if estimate > limit_bytes:
+                    sizes[at] = batch_bytes(keys[at], values[at], headers[at], codec)
         self._survey.count_records(sizes, keys, timestamps, lambda at: place_of(labels[at]))
 
         if self._form.partition is None and self._survey.keyless_count < self._survey.count:
@@ -177,7 +175,8 @@ class InputCheck:
             plans.append(plan)
             return plan
 
-        await carry_out(make_plan, is_confirmed=self._is_confirmed)
+        await carry_out(make_plan, is_confirmed=self._is_confirmed, has_begun=self._has_begun)
+        self._has_begun |= step is not no_change
         self._accepted.update(getattr(loss, "key", loss) for loss in plans[-1].losses)
 
     def _warnings(self, target: WriteTarget) -> list[WriteWarning]:

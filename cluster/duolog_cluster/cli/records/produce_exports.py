@@ -80,7 +80,7 @@ class ExportCheck:
                 problem = "means another schema" if text and decoded else _UNVERIFIED
                 raise Error(
                     f"{place_of(label)}: the {part} has the schema id {frame.schema_id}, which in "
-                    f"this cluster {problem}. Use `duolog topic copy --to`, which takes the "
+                    f"this cluster {problem}. Use `topic copy` with `--to`, which takes the "
                     f"schemas along, or add `--ignore {part}-schema` to send the {part}s unchanged"
                 )
 
@@ -92,7 +92,7 @@ class ExportCheck:
             except Error as error:
                 warn(
                     f"the dead letters of {tp.topic} are stored, but don't count as returned, so "
-                    f"`duolog topic copy --to-origin` would send them again: {error}"
+                    f"`topic copy --to-origin` would send them again: {error}"
                 )
 
     async def _note_returned(

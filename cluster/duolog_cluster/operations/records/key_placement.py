@@ -15,9 +15,9 @@ from typing import Final
 from duolog.producer.pure.key_hash import partition_for_key
 
 DEFAULT_PARTITIONER: Final = "murmur2"
-_MIN_ODDS: Final = 4096
+_MIN_ODDS: Final = 1_000_000
 """A partitioner counts as proven if chance would explain the sampled keys less than once in this
-many times. That takes 12 keys in two partitions, and 5 in six."""
+many times. That takes 20 keys in two partitions, and 8 in six."""
 
 
 def _crc32_partition(key: bytes, partitions_count: int) -> int:
@@ -74,13 +74,16 @@ class KeySample(KeyPlacement):
         for key, partition in zip(keys, partitions, strict=True):
             if key and count > 1:
                 self.homes.setdefault(key, set()).add(partition)
-        has_enough_keys = count ** min(len(self.homes), _MIN_ODDS.bit_length()) >= _MIN_ODDS
-        self.is_proven = bool(self.partitioners) and has_enough_keys
+
+        # An empty partition is no evidence, because it may have been added after the keys.
+        filled_count = len(set[int]().union(*self.homes.values()))
+        odds = filled_count ** min(len(self.homes), _MIN_ODDS.bit_length())
+        self.is_proven = bool(self.partitioners) and odds >= _MIN_ODDS
 
     @property
     def partitioner(self) -> str:
         """The hash for keys that the sample lacks."""
-        return next(iter(self.partitioners), DEFAULT_PARTITIONER)
+        return self.partitioners[0] if self.is_proven else DEFAULT_PARTITIONER
 
     def partition_of(
         self, key: bytes | None, count: int, given: int | None = None, chosen: str | None = None

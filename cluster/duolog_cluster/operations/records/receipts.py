@@ -223,10 +223,12 @@ async def read_receipts(admin: Brokers, source_id: str) -> Receipts:
     # Another copy that was killed may have left its transaction open.
     reader = CommittedReader(_PARTITION)
     while not reader.has_read(offsets):
+        offset = reader.position
         try:
             for record in await reader.read_on(admin, offsets):
+                offset = record.offset
                 receipts.replay(record.key, record.value)
         except (CorruptBatchError, ValueError, zlib.error) as error:
-            where = f"near offset {reader.position} of {RECEIPTS_TOPIC}"
+            where = f"near offset {offset} of {RECEIPTS_TOPIC}"
             raise Error(f"cannot read the receipt {where}: {error}") from error
     return receipts

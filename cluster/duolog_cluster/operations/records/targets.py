@@ -69,6 +69,7 @@ async def sample_records(admin: Brokers, target: WriteTarget) -> None:
     filled = {tp: range(starts[tp], ends[tp]) for tp in known if starts[tp] < ends[tp]}
     target.keys.is_complete = len(known) == len(partitions) and len(filled) <= _SAMPLED_PARTITIONS
     target.may_have_records = bool(filled) or not target.keys.is_complete
+    target.ends_sum = sum(ends.values())
     if not filled:
         return
 

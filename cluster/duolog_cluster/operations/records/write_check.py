@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.batch_headers import HEADER_BYTES
+from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Record
-from duolog_protocol.batches.records import record_size_bytes
+from duolog_protocol.batches.records import BatchBuilder, RecordHeaders, record_size_bytes
 from duolog_protocol.errors import Error
 from duolog_protocol.remedies import duolog, topic_change
 
@@ -29,6 +30,8 @@ from .tables import RecordTable
 
 NO_CODEC: Final = "none"
 _OLD_PLACES: Final = 24
+_PIPE_ODDS: Final = 4096
+"""The start of a pipe must suit a smaller topic against such odds, since more can follow."""
 _BY_KEY: Final = "To place them by key, produce them with `--json-lines --ignore partition`."
 
 
@@ -141,6 +144,8 @@ class WriteTarget:
     may_have_records: bool = False
     offsets_count: int = 0
     """Maximum number of its records; 0 if that is unknown."""
+    ends_sum: int = 0
+    """The sum of its end offsets, which grows with each write."""
     codecs: frozenset[str] = frozenset()
     """The codecs of its last batches."""
     keys: KeySample = field(default_factory=KeySample)
@@ -172,6 +177,8 @@ class WriteWarning(NamedTuple):
     topic: str
     evidence: str
     remedy: str
+    extent: object = None
+    """Changes if the harm grows, as for a `Figure`."""
 
     @property
     def text(self) -> str:
@@ -197,13 +204,18 @@ class _Case(NamedTuple):
     options: CopyOptions
     now_ms: int
 
-    @property
-    def partitioner(self) -> str:
-        return self.options.partitioner or self.target.keys.partitioner
+
+_Texts = tuple[str, str] | tuple[str, str, object] | None
+"""The evidence, the remedy and perhaps the extent of a warning."""
 
 
-_Texts = tuple[str, str] | None
-"""The evidence and the remedy of a warning."""
+def batch_bytes(
+    key: bytes | None, value: bytes | None, headers: RecordHeaders, codec: Codec = Codec.NONE
+) -> int:
+    """Return the exact size of a batch with only this record, which `max.message.bytes` limits."""
+    builder = BatchBuilder()
+    builder.append(0, key, value, headers)
+    return len(builder.build(codec))
 
 
 def place_of(record: Record) -> str:
@@ -251,8 +263,8 @@ def _needs_merge(case: _Case) -> bool:
 def check_write(target: WriteTarget, options: CopyOptions) -> list[WriteWarning]:
     """Return the harms to records that come from no topic. Raises Error if one needs a key."""
     case = _Case(target.facts, {}, target, options, int(time.time() * 1000))
-    if texts := _missing_keys(case):
-        raise Error(" ".join(texts))
+    for warning in _warnings(case, ["missing-keys"]):
+        raise Error(warning.text)
 
     # A user who may only write can't know the topic's limit, and leaves it to the brokers.
     is_known = target.facts.settings.is_known
@@ -265,7 +277,10 @@ def plan_write(
     render: Callable[[str], str] = str,
 ) -> ChangePlan:
     """Return a plan that lacks only its step. It holds while the targets stay the same topics."""
-    plan = ChangePlan(losses=[Figure(render(x.text), key=(x.kind, x.topic)) for x in warnings])
+    plan = ChangePlan()
+    plan.losses += [
+        Figure(render(x.text), key=(x.kind, x.topic), extent=x.extent) for x in warnings
+    ]
     for target in targets:
         facts = target.facts
         plan.losses += losses_of_writing(facts.name)
@@ -328,7 +343,8 @@ def _key_order(case: _Case) -> _Texts:
     return (
         (
             f"{evidence} A key's records from different partitions are ordered by timestamp alone, "
-            f"and {case.partitioner} chooses their new partition."
+            f"and {case.options.partitioner or case.target.keys.partitioner} chooses their new "
+            "partition."
         ),
         (
             "To keep the partitions, copy to a topic with the same partition count. If the "
@@ -338,16 +354,17 @@ def _key_order(case: _Case) -> _Texts:
 
 
 def _other_partitioner(case: _Case) -> _Texts:
-    target, used = case.target, case.partitioner
-    topic, placement = target.facts.name, target.keys.partitioners
+    target, used = case.target, case.target.keys.partitioner
 
-    # An empty target tells nothing, but a topic of dead letters has other producers than it.
-    if not target.keys.homes and case.options.target and target.facts.partitions_count > 1:
-        topic, placement = case.source.name, target.copies.placement.partitioners
-    if not target.copies.moved_count or not placement or used in placement:
+    # A topic of dead letters has other producers than their origin.
+    if case.options.partitioner or not case.options.target or target.facts.partitions_count == 1:
+        return None
+    of_source = target.copies.placement.partitioners
+    placement = [name for name in of_source if name in target.keys.partitioners]
+    if not target.copies.moved_count or not placement or used in of_source:
         return None
     return (
-        f"The keys of {topic} were placed by {placement[0]}, the partitioner of "
+        f"The keys of {case.source.name} were placed by {placement[0]}, the partitioner of "
         f"{PARTITIONER_USERS[placement[0]]}, but these records would be placed by {used}. Records "
         "with the same key may therefore go to different partitions.",
         f"Use the command's option `--partitioner {placement[0]}`.",
@@ -356,16 +373,17 @@ def _other_partitioner(case: _Case) -> _Texts:
 
 def _unknown_partitioner(case: _Case) -> _Texts:
     target, keys = case.target, case.target.keys
-    if keys.partitioners or case.options.partitioner or not target.copies.moved_count:
+    is_explained = keys.partitioner in keys.partitioners
+    if is_explained or case.options.partitioner or not target.copies.moved_count:
         return None
     is_ambiguous = target.facts.settings.is_compacted and max(map(len, keys.homes.values())) > 1
     if keys.is_complete and not is_ambiguous:
         return None
     return (
         f"No known partitioner explains where {target.facts.name} has its keys: it has gained "
-        "partitions, or its producers choose them in another way. These records can therefore go "
-        "to another partition than older ones with their key, which they then neither follow nor "
-        "replace.",
+        "partitions, its producers choose them in another way, or too few keys were read to tell. "
+        "These records can therefore go to another partition than older ones with their key, which "
+        "they then neither follow nor replace.",
         "Name their partition, or a hash with the command's option `--partitioner`.",
     )
 
@@ -386,15 +404,14 @@ def _other_size(case: _Case) -> _Texts:
     if case.target.keys.is_proven or not case.target.keys.partitioners:
         return None
 
-    def suits(count: int, *, needs_proof: bool = False) -> bool:
-        sample = KeySample()
-        sample.add([*copies.old_places], [*copies.old_places.values()], count)
-        return sample.is_proven if needs_proof else bool(sample.partitioners)
+    def suits(count: int) -> bool:
+        placement = KeyPlacement()
+        placement.add([*copies.old_places], [*copies.old_places.values()], count)
+        return bool(placement.partitioners)
 
     smaller = range(copies.last_partition + 1, target.partitions_count)
-    if suits(target.partitions_count):
-        return None
-    if not any(suits(count, needs_proof=not copies.is_whole) for count in smaller):
+    telling = (n for n in smaller if copies.is_whole or n ** len(copies.old_places) >= _PIPE_ODDS)
+    if suits(target.partitions_count) or not any(map(suits, telling)):
         return None
     return (
         f"The records' partitions suit a topic with fewer than the {target.partitions_count} of "
@@ -522,11 +539,10 @@ def _existing_records(case: _Case) -> _Texts:
     has = f"{target.facts.name} has up to {counted(target.offsets_count, 'record')} already."
     if target.facts.settings.is_compacted:
         return (
-            (
-                f"{has} Each copied record overwrites the value for its key, even if that value is "
-                "newer."
-            ),
+            f"{has} Each copied record overwrites the value for its key, even if that value is "
+            "newer.",
             "Copy only the records whose keys you want to overwrite.",
+            target.ends_sum,
         )
     if case.options.target is None or case.options.repeats or target.has_earlier_copies:
         return None
@@ -548,7 +564,6 @@ def _other_readers(case: _Case) -> _Texts:
 
 
 _OF_ALL_WRITERS: Final[dict[str, Callable[[_Case], _Texts]]] = {
-    "partitioner": _other_partitioner,
     "unknown-partitioner": _unknown_partitioner,
     "split-keys": _split_keys,
     "other-size": _other_size,
@@ -566,6 +581,7 @@ _CHECKS: Final = {
     "key-order": _key_order,
     "compaction": _lost_history,
     "expiring-keys": _expiring_keys,
+    "partitioner": _other_partitioner,
     **_OF_ALL_WRITERS,
     "existing-records": _existing_records,
     "other-readers": _other_readers,
