@@ -24,7 +24,8 @@ JOBS: Final = {
     "keyed": ("keyed records", 0.7),
     "iterate": ("async for", 1.3),
     "single": ("one record at a time", 0.7),
-    "round_trip": ("send and receive", 0.6),
+    "round_trip": ("send and receive", 0.9),
+    "wide_round_trip": ("send and receive, 1,000 partitions", 0.9),
     "commit": ("commit of 12 offsets", 0.95),
 }
 """The title of each job, and its wanted ratio to confluent-kafka."""

@@ -1,4 +1,4 @@
-"""Five jobs of a Python program, for duolog's client, aiokafka and confluent-kafka.
+"""Six jobs of a Python program, for duolog's client, aiokafka and confluent-kafka.
 
 All producers are idempotent. Each record is read back and compared, and so is the last commit.
 """
@@ -20,11 +20,15 @@ import duolog
 from ..common.session import Figures
 
 PARTITIONS_COUNT: Final = 12
+WIDE_COUNT: Final = 1_000
+"""Number of partitions in the job that shows what idle ones cost."""
 RECORDS_COUNT: Final = 400_000
 STEPS_COUNT: Final = 4_000
 """Number of repetitions of a job that waits for each response."""
 _BURST_COUNT: Final = 20_000
 _TIMEOUT_S: Final = 60
+_WIDE_TOPIC: Final = "bench-wide"
+_WIDE_S: Final = 2
 _KEYS: Final = [b"%d" % each for each in range(_BURST_COUNT)]
 _VALUE_OF: Final = {key: key.ljust(100, b"x") for key in _KEYS}
 _SINGLE: Final = b"s" * 100
@@ -46,9 +50,11 @@ async def _rate(step: Callable[[], Awaitable[None]], steps_count: int, size: int
 class AsyncioJobs:
     """The jobs for a client with aiokafka's interface."""
 
-    def __init__(self, producer: Any, consumer: Any, partition: Any, topic: str) -> None:
+    def __init__(
+        self, producer: Any, consumer: Any, partition: Any, topic: str, width: int
+    ) -> None:
         self._producer, self._consumer, self._topic = producer, consumer, topic
-        self._partitions = [partition(topic, each) for each in range(PARTITIONS_COUNT)]
+        self._partitions = [partition(topic, each) for each in range(width)]
 
     async def start(self) -> None:
         """Connect."""
@@ -106,16 +112,17 @@ class AsyncioJobs:
 class ConfluentJobs:
     """The methods of `AsyncioJobs` for confluent-kafka. They block."""
 
-    def __init__(self, address: str, topic: str) -> None:
+    def __init__(self, address: str, topic: str, width: int) -> None:
         settings = {"bootstrap.servers": address, "log_level": 0}
         # By default, a consumer whose queue was full stops fetching for a second.
         own = {"group.id": topic, "enable.auto.commit": False, "fetch.queue.backoff.ms": 10}
         self._producer: Any = confluent_kafka.Producer(settings | {"enable.idempotence": True})
         self._consumer: Any = confluent_kafka.Consumer(settings | own)
         self._topic = topic
+        self._width = width
 
     def _at(self, offset: int) -> list[Any]:
-        numbers = range(PARTITIONS_COUNT)
+        numbers = range(self._width)
         return [confluent_kafka.TopicPartition(self._topic, each, offset) for each in numbers]
 
     async def start(self) -> None:
@@ -129,7 +136,7 @@ class ConfluentJobs:
 
     async def read_from_start(self) -> None:
         """Assign all partitions."""
-        self._consumer.assign(self._at(0))
+        self._consumer.assign(self._at(confluent_kafka.OFFSET_BEGINNING))
 
     def set_paused(self, is_paused: bool) -> None:
         """Stop or continue fetching."""
@@ -164,18 +171,18 @@ class ConfluentJobs:
         self._consumer.commit(offsets=self._at(offset), asynchronous=False)
 
 
-def _jobs_of(client: str, address: str, topic: str) -> AsyncioJobs | ConfluentJobs:
+def _jobs_of(client: str, address: str, topic: str, width: int) -> AsyncioJobs | ConfluentJobs:
     if client == "confluent-kafka":
-        return ConfluentJobs(address, topic)
+        return ConfluentJobs(address, topic, width)
     common: dict[str, Any] = {"bootstrap_servers": address}
     group: dict[str, Any] = {"group_id": topic, "enable_auto_commit": False}
     if client == "aiokafka":
         producer = aiokafka.AIOKafkaProducer(**common, enable_idempotence=True)
         consumer = aiokafka.AIOKafkaConsumer(**common, **group)
-        return AsyncioJobs(producer, consumer, aiokafka.TopicPartition, topic)
+        return AsyncioJobs(producer, consumer, aiokafka.TopicPartition, topic, width)
     common["wire_protocol"] = client
     ours = duolog.Producer(**common), duolog.Consumer(**common, **group)
-    return AsyncioJobs(*ours, duolog.TopicPartition, topic)
+    return AsyncioJobs(*ours, duolog.TopicPartition, topic, width)
 
 
 async def measure(client: str, address: str) -> Figures:
@@ -183,7 +190,7 @@ async def measure(client: str, address: str) -> Figures:
     topic = f"bench-{uuid.uuid4().hex[:12]}"
     async with duolog.Admin(bootstrap_servers=address) as admin:
         await admin.create_topics([duolog.NewTopic(topic, PARTITIONS_COUNT, 1)])
-        jobs = _jobs_of(client, address, topic)
+        jobs = _jobs_of(client, address, topic, PARTITIONS_COUNT)
         await jobs.start()
         try:
             found = await _run(jobs)
@@ -193,7 +200,35 @@ async def measure(client: str, address: str) -> Figures:
         offsets = [each.offset for each in stored.values()]
         _demand(offsets == [STEPS_COUNT] * PARTITIONS_COUNT, f"the committed offsets {offsets}")
         await admin.delete_topics([topic])
+
+        # All runs share this topic, because its deletion would keep the broker busy in the next.
+        if _WIDE_TOPIC not in await admin.list_topics():
+            await admin.create_topics([duolog.NewTopic(_WIDE_TOPIC, WIDE_COUNT, 1)])
+        found["wide_round_trip"] = await _run_wide(
+            _jobs_of(client, address, _WIDE_TOPIC, WIDE_COUNT)
+        )
+        await admin.delete_records({duolog.TopicPartition(_WIDE_TOPIC, 0): -1})
     return found
+
+
+async def _run_wide(jobs: AsyncioJobs | ConfluentJobs) -> float:
+    """Return the round trips per second. Their number is not fixed, as clients differ widely."""
+
+    async def round_trip() -> None:
+        await jobs.send_one()
+        await jobs.receive_one()
+
+    await jobs.start()
+    try:
+        await jobs.read_from_start()
+        await _rate(round_trip, 50)  # until each partition has its position
+        start, steps_count = time.perf_counter(), 0
+        while (elapsed_s := time.perf_counter() - start) < _WIDE_S:
+            await round_trip()
+            steps_count += 1
+    finally:
+        await jobs.stop()
+    return steps_count / elapsed_s
 
 
 async def _run(jobs: AsyncioJobs | ConfluentJobs) -> Figures:

@@ -10,6 +10,7 @@ from duolog_protocol.types import TopicPartition
 
 from ..brokers.cluster_client import check_topic
 from ..brokers.pure.cluster_metadata import ClusterMetadata
+from .pure.active_partitions import ActivePartitions
 from .pure.fetch_positions import PartitionPosition
 from .pure.new_topic_offsets import NewTopicOffsets
 from .pure.subscription import Subscription
@@ -34,6 +35,7 @@ class Assignment:
         self.origin = Origin.NOWHERE
         self.subscription = Subscription()
         self.states: dict[TopicPartition, PartitionPosition] = {}
+        self.active = ActivePartitions(self.states)
         self._first_counts: dict[str, int] = {}
         """Number of partitions that each topic had when this consumer first saw it."""
         self._new_topics = NewTopicOffsets()
@@ -60,6 +62,7 @@ class Assignment:
         if self.origin is Origin.SUBSCRIPTION:
             self.subscription.is_resolved = False
             self.states.clear()
+            self.active.on_assignment_changed()
 
     def forget_deleted(self, topics: Iterable[str]) -> None:
         """Drop the partition counts of these topics. That of an idle one may still be needed."""
@@ -69,6 +72,7 @@ class Assignment:
     def add(self, partition: TopicPartition) -> PartitionPosition:
         """Add a partition from the group. It keeps a seek that the rebalance has interrupted."""
         state = self.states[partition] = PartitionPosition(*partition)
+        self.active.on_assignment_changed()
         state.is_paused = partition in self.kept_pauses
         old = self._revoked.pop(partition, None)
         if old is None or not old.progress.is_sought:
@@ -85,6 +89,7 @@ class Assignment:
         state.drop_records()
         if self.states.get(state.topic_partition) is state:
             self._revoked[state.topic_partition] = self.states.pop(state.topic_partition)
+            self.active.on_assignment_changed()
 
     def on_settled(self) -> None:
         """Record that the group has assigned partitions for the current subscription."""
@@ -106,6 +111,7 @@ class Assignment:
         if partition in self.states or partition not in self.kept_pauses:
             state = self.state(partition)
             state.is_paused = is_paused
+            state.set_active(True)
             if is_paused:
                 state.was_paused, state.awaited_refresh = True, 0
         if is_paused and self.is_changing:
@@ -136,6 +142,7 @@ class Assignment:
         self.was_used |= bool(wanted)
         before = dict(self.states)
         self.states.clear()
+        self.active.on_assignment_changed()
         for tp in wanted:
             known = before.get(tp)
             if known is None or known.is_held:

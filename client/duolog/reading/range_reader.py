@@ -111,7 +111,7 @@ class RangeReader:
 
     async def wait(self, seconds: float) -> None:
         """Wait at most this long, until `take` may have more to do."""
-        if not any(state.is_readable for state in self._parts.assignment.states.values()):
+        if not any(state.is_readable for state in self._parts.assignment.active.states()):
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._parts.source.wait()

@@ -32,6 +32,7 @@ from duolog_cluster.sim import SimCluster
 from tests.sim.cluster.history import History
 from tests.sim.cluster.request_world import BROKER_SETTINGS, RequestWorld
 from tests.sim.cluster.transaction_ledger import require
+from tests.sim.session_limits import drawn_session_limits
 
 from .program_world import GROUPS
 
@@ -100,6 +101,7 @@ class CallWorld(History):
 
     def __init__(self, seed: int, steps: Sequence[str] = ()) -> None:
         super().__init__(seed)
+        self._seed = seed
         self._steps = steps
         self.rng = rng = random.Random(f"{seed} calls")
         self.scheduler = self.world.scheduler
@@ -139,7 +141,8 @@ class CallWorld(History):
 
     def simulate(self) -> None:
         """Run the sequence. Raises Violation."""
-        with mock.patch.object(logging.getLogger("duolog"), "disabled", True), self.opened():
+        without_log = mock.patch.object(logging.getLogger("duolog"), "disabled", True)
+        with without_log, drawn_session_limits(self._seed), self.opened():
             self.run_steps(self._history)
 
     run = RequestWorld.run

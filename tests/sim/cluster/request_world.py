@@ -13,6 +13,7 @@ from typing import Any, Final
 from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
 
+from ..session_limits import drawn_session_limits
 from .history import BrokerLog, History
 from .paths import choose_paths
 from .replays import Replays
@@ -80,7 +81,8 @@ class RequestWorld(History, ABC):
         """Run the history. Raises Violation."""
         choose_paths(self.cluster, self._seed)
         self.wire.decide, self.wire.observe = self._decide, self._observe
-        with self.wire.installed(), self._patched(), self.opened():
+        limits = drawn_session_limits(self._seed)
+        with self.wire.installed(), self._patched(), limits, self.opened():
             self.run_steps(self._boot, self._history)
 
     async def run(self) -> None:

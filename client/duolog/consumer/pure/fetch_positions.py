@@ -102,6 +102,8 @@ class PartitionPosition:
     """Position and buffered records of one assigned partition."""
 
     __slots__ = (
+        "_active_flags",
+        "_active_index",
         "_after_ready",
         "_epochs",
         "_failure",
@@ -160,6 +162,8 @@ class PartitionPosition:
         """Number of the refresh of the metadata that must precede the next fetch, or 0."""
         self.last_request: FetchPartition | None = None
         """The entry of this partition in the last fetch request."""
+        self._active_flags = bytearray(1)
+        self._active_index = 0
         self.version = 0
         """Increases with every seek; responses to requests of an older version are dropped."""
         self.position: int | None = None
@@ -243,6 +247,20 @@ class PartitionPosition:
         """True if the next `take` raises an error."""
         return self._failure is not None or (self.error is not None and not self.has_records)
 
+    def use_active_flag(self, flags: bytearray, index: int) -> None:
+        """Keep `is_active` in this byte; see `ActivePartitions`."""
+        self._active_flags = flags
+        self._active_index = index
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the fetcher and the calls for records must look at this partition."""
+        return bool(self._active_flags[self._active_index])
+
+    def set_active(self, is_active: bool) -> None:
+        """Make the partition active or idle."""
+        self._active_flags[self._active_index] = is_active
+
     def seek(self, offset: int, leader_epoch: int = NO_EPOCH) -> None:
         """Set the position. Buffered data and the responses to outstanding requests are dropped.
 
@@ -265,6 +283,7 @@ class PartitionPosition:
 
     def fail_next(self, error: BaseException) -> None:
         """Let the next `take` raise an error once."""
+        self.set_active(True)
         self._failure = error
 
     def epoch_before(self, offset: int) -> int:
@@ -296,6 +315,7 @@ class PartitionPosition:
         self.needs_committed = True
 
     def _restart(self) -> None:
+        self.set_active(True)
         self.version += 1
         self.needs_committed = False
         self.error = None

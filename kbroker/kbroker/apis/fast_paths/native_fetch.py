@@ -1,8 +1,8 @@
 """The fast path of a consumer's Fetch in the native protocol: decodes requests, encodes responses.
 
 A *position* is the part of a request for one partition. Most positions are those of the previous
-request, and are not decoded again. If possible, the module `shared_fetch` uses a cache to answer.
-All other requests go to the normal Fetch handler.
+request, and are not decoded again. If possible, the module `shared_fetch` uses a cache to answer a
+request that has no fetch session. All other requests go to the normal Fetch handler.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.native.encoding import pack
 
 from ...network.client_codecs import NativeCall, NativeCodec
+from ...network.fast_paths import FallBack
 from .kafka_wire import new_tuple
 from .native_wire import NativePath, PackedReader
 from .shared_answers import Answer, FetchForm, SharedAnswers, Watched
@@ -32,9 +33,12 @@ if TYPE_CHECKING:
     from .parts import BrokerParts
 
 _FIELD_COUNT: Final[int] = len(FetchPartition._fields)
+_SESSION_AT: Final[int] = FetchRequest._fields.index("session_id")
+_RACK_AT: Final[int] = FetchRequest._fields.index("rack_id")
 _LIST_AT: Final[int] = FetchRequest._fields.index("partitions")
 _MAX_COUNT: Final[int] = MAX_PARTITIONS_PER_REQUEST
 _NO_SESSION_ID: Final = b"\0"
+_NO_SESSION_EPOCH: Final = -1
 _NO_REPLICA: Final = -1
 
 
@@ -49,13 +53,37 @@ class _Position:
 
 
 class NativeFetchPath(NativePath):
-    """See `NativePath`. The requests have no session."""
+    """See `NativePath`. Only the session's id and epoch may change in the head."""
 
     def __init__(self, codec: NativeCodec, call: NativeCall, parts: BrokerParts) -> None:
-        first = call.message._replace(partitions=())
+        first = call.message._replace(session_id=0, session_epoch=_NO_SESSION_EPOCH, partitions=())
         super().__init__(codec, call, first)
         self._limits = FetchLimits(first, parts)
         self._last_positions: list[_Position] = []
+        self._before_session = b"".join(self.head_fields[:_SESSION_AT])
+        self._after_session = b"".join(self.head_fields[_RACK_AT:])
+        self._session_id = 0
+        self._session_epoch = _NO_SESSION_EPOCH
+        """These two belong to the request that is being read."""
+
+    def has_head_of(self, call: NativeCall) -> bool:
+        """See `NativePath`."""
+        message, first = call.message, self.first
+        is_same: bool = message[:_SESSION_AT] == first[:_SESSION_AT]
+        return is_same and message.rack_id == first.rack_id and call.version == self.version
+
+    def skip_head(self, header: PackedReader) -> None:
+        """See `NativePath`."""
+        if not header.skips(self._before_session):
+            raise FallBack
+        self._session_id = header.int32()
+        self._session_epoch = header.int32()
+        if not header.skips(self._after_session):
+            raise FallBack
+
+    def may_be_empty(self) -> bool:
+        """Return true within a session, whose requests list only changes."""
+        return self._session_epoch > 0
 
     def serve(
         self,
@@ -75,10 +103,20 @@ class NativeFetchPath(NativePath):
         attachments.finish()
         assert count <= _MAX_COUNT, count  # a frame of a fast path has no room for more
         self._last_positions = positions
-        fetch = _NativeFetch(self, call, positions)
-        is_short = count <= MAX_PARTITIONS
-        if not is_short or not serve_shared(requests, self.codec, call, fetch, self._limits):
-            requests.run(self.codec, fetch.whole_call())
+        has_session = self._session_id != 0 or self._session_epoch != _NO_SESSION_EPOCH
+        if not has_session and count <= MAX_PARTITIONS:
+            fetch = _NativeFetch(self, call, positions)
+            if serve_shared(requests, self.codec, call, fetch, self._limits):
+                return
+        call.message = self.request_of(positions, self._session_id, self._session_epoch)
+        requests.run(self.codec, call)
+
+    def request_of(self, positions: list[_Position], session_id: int, session_epoch: int) -> Any:
+        """Return a request for the handler."""
+        first: tuple[Any, ...] = self.first
+        partitions = tuple([each.decoded for each in positions])
+        changing: tuple[Any, ...] = (session_id, session_epoch, first[_RACK_AT], partitions)
+        return new_tuple(FetchRequest, first[:_SESSION_AT] + changing + first[_LIST_AT + 1 :])
 
     def _read_position(self, listed: PackedReader) -> _Position:
         start = listed.position
@@ -139,16 +177,8 @@ class _NativeFetch(FetchForm):
                 attachments.append(encoded[1])
         return [self._path.framed(self._call, _NO_SESSION_ID, elements, b"".join(attachments))]
 
-    def whole_call(self) -> NativeCall:
-        """Return the request with its positions, for the handler."""
-        first: tuple[Any, ...] = self._path.first
-        positions = tuple([each.decoded for each in self._positions])
-        fields = (*first[:_LIST_AT], positions, *first[_LIST_AT + 1 :])
-        self._call.message = new_tuple(FetchRequest, fields)
-        return self._call
-
     def call_without_wait(self) -> NativeCall:
         """See `FetchForm`."""
-        call = self.whole_call()
-        call.message = call.message._replace(max_wait_ms=0)
-        return call
+        request = self._path.request_of(self._positions, 0, _NO_SESSION_EPOCH)
+        self._call.message = request._replace(max_wait_ms=0)
+        return self._call

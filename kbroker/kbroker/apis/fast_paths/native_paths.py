@@ -12,7 +12,6 @@ from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 
 from ...network.client_codecs import ClientFrame, NativeCall, NativeCodec
 from ...network.fast_paths import MAX_FRAME_BYTES, FallBack, FastPaths
-from ...replication.fetches.follower_fetches import NO_SESSION
 from .known_requests import is_known
 from .native_commit import NativeCommitPath
 from .native_fetch import NativeFetchPath
@@ -37,9 +36,7 @@ def _is_usual(call: NativeCall) -> bool:
     if call.key == _PRODUCE:
         return True
     if call.key == _FETCH:
-        has_session = message.session_id or message.session_epoch != NO_SESSION
-        is_short = len(message.rack_id.encode()) <= MAX_HEAD_BYTES
-        return is_short and not has_session
+        return len(message.rack_id.encode()) <= MAX_HEAD_BYTES
     names = message.group_id + message.member_id + (message.group_instance_id or "")
     return len(names.encode()) <= MAX_HEAD_BYTES
 

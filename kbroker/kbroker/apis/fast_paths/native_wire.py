@@ -151,7 +151,8 @@ class NativePath:
         self._list_at = list_at
         tag: bytes = array_header(_ENVELOPE_COUNT + len(values))
         self._start = tag + pack(call.key) + pack(call.version)
-        self._head = b"".join(values[:list_at])
+        self.head_fields: list[bytes] = values[:list_at]
+        self._head = b"".join(self.head_fields)
         self._tail = b"".join(values[list_at + 1 :])
         self._response_tag: int = _FIXARRAY + _ENVELOPE_COUNT + len(call.api.response.fields)
         self._topics: dict[bytes, str] = {}
@@ -161,6 +162,15 @@ class NativePath:
         """Return whether a request has the version and the first fields of this path."""
         is_same: bool = call.message[: self._list_at] == self.first[: self._list_at]
         return is_same and call.version == self.version
+
+    def skip_head(self, header: PackedReader) -> None:
+        """Skip the fields before the list. Raises FallBack unless they are those of this path."""
+        if not header.skips(self._head):
+            raise FallBack
+
+    def may_be_empty(self) -> bool:
+        """Return whether the request of the last `skip_head` may list no partition."""
+        return False
 
     def add_topic(self, name: str) -> None:
         """Remember a topic of a permitted request."""
@@ -183,8 +193,9 @@ class NativePath:
             raise FallBack
         correlation_id = header.integer()
         header.end -= len(self._tail)
-        if not 0 < correlation_id <= _LAST_ID or not header.skips(self._head):
+        if not 0 < correlation_id <= _LAST_ID:
             raise FallBack
+        self.skip_head(header)
         if data[header.end : header_end] != self._tail:
             raise FallBack
         tag = header.byte()
@@ -201,7 +212,7 @@ class NativePath:
             attachments = PackedReader(data, list_end, end)
             max_count = list_end - header_end
         count = listed.count()
-        if not 0 < count <= max_count:
+        if count > max_count or not (count or self.may_be_empty()):
             raise FallBack
         call = NativeCall(self._api, self.first, self._client_id, correlation_id, self.version)
         self.serve(requests, call, count, listed, attachments)

@@ -54,7 +54,7 @@ class Context:
     """Keeps the response of one request."""
 
     peer = client_id = ""
-    local_address = link = None
+    local_address = link = kafka_version = None
     is_legacy_producer = False
 
     def __init__(self, on_answer: Callable[[Any], None] | None = None) -> None:

@@ -96,6 +96,8 @@ IN_BOTH = {
     "a long rack": (FETCH, fetch(RackId="r" * 300)),
     "a debugging consumer": (FETCH, fetch(ReplicaId=-2)),
     "a session": (FETCH, fetch(SessionEpoch=0)),
+    "an unknown session": (FETCH, fetch([], SessionId=5, SessionEpoch=1)),
+    "the end of a session": (FETCH, fetch(SessionId=5)),
     "metadata": (COMMIT, commit(metadata="note")),
     "no offsets": (COMMIT, commit([])),
     "an offset of an unknown partition": (COMMIT, commit([("t", 0), ("t", 99)])),
@@ -125,6 +127,7 @@ NATIVE_EDITS = {
     "an offset that is no integer": (COMMIT, in_header(b"\x01\xff\xa0", b"\xc0\xff\xa0")),
     "a huge offset": (COMMIT, in_header(b"\x01\xff\xa0", b"\xcf\x7f" + bytes(7) + b"\xff\xa0")),
     "a short correlation id": (COMMIT, in_header(b"\xce\0\0\0\x08", b"\x08")),
+    "a correlation id of 0": (COMMIT, in_header(b"\xce\0\0\0\x08", b"\x00")),
     "another version": (FETCH, in_header(b"\x11\x01\x03", b"\x11\x01\x09")),
     "a missing attached list": (COMMIT, in_header(b"\x91\x95" + OFFSET, b"\x09")),
     "an attached list that is none": (
