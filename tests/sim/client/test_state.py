@@ -11,7 +11,12 @@ from duolog.reading import range_reader
 from duolog.reading.ranges import find_open_transactions, find_ranges
 from tests.sim.runner import run_seeds
 
-pytestmark = [pytest.mark.long, pytest.mark.costly]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.costly,
+    # A simulated kill closes coroutines, also one that has more clients to stop.
+    pytest.mark.filterwarnings("ignore:Exception ignored while closing generator.*AsyncExitStack"),
+]
 
 
 def first_violation(seeds) -> str:
