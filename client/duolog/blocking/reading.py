@@ -30,7 +30,7 @@ def blocking_read[K = bytes, V = bytes](
     since: datetime | float | None = None,
     until: datetime | float | None = None,
     last: int | None = None,
-    timeout: float = DEFAULT_TIMEOUT,
+    timeout: float | None = DEFAULT_TIMEOUT,
     key_deserializer: Callable[[bytes], K] | WithContext[K] | None = None,
     value_deserializer: Callable[[bytes], V] | WithContext[V] | None = None,
     on_deserializer_error: Callable[[RecordDecodeError], None] | None = None,

@@ -10,6 +10,7 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final, Self
 
@@ -20,6 +21,7 @@ from ..brokers.client_core import CONNECTION_OPTIONS
 from ..brokers.cluster_client import ClusterClient
 from ..consumer.consumer import Consumer
 from ..consumer.pure.fetch_positions import Decoder
+from ..consumer.run_settings import RunCounts
 from ..consumer.settings import checked_decoder
 from ..serializers import is_awaited
 from ..values import ConsumerRecord
@@ -50,7 +52,10 @@ def ordinary_decoder(*functions: Any) -> Decoder:
         if is_awaited(function):
             shown = getattr(function, "function", function)
             raise ConfigError(name, shown, "must be an ordinary function here")
-    return checked_decoder(*functions)
+    decoder = checked_decoder(*functions)
+    if decoder.on_error is None:
+        return decoder
+    return decoder._replace(on_error=partial(RunCounts().skip, decoder.on_error))
 
 
 class RangeReader:

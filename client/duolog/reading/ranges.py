@@ -10,9 +10,8 @@ are unordered and markers have their own. So each record is checked, and no time
 
 from __future__ import annotations
 
-import heapq
-from collections import deque
 from collections.abc import Collection, Iterable, Sequence
+from itertools import chain
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -96,5 +95,5 @@ async def find_open_transactions(cluster: ClusterClient, ends: Offsets, timeout_
 
 
 def newest[R: Record](partitions: Iterable[Sequence[R]], count: int) -> list[R]:
-    """Return the last records of several partitions, merged by time. Each keeps its own order."""
-    return list(deque(heapq.merge(*partitions, key=attrgetter("timestamp")), maxlen=count))
+    """Return the records with the latest times, oldest first. Offsets decide among equal times."""
+    return sorted(chain(*partitions), key=attrgetter("timestamp", "offset"))[-count:]

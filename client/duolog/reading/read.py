@@ -31,7 +31,7 @@ def read[K = bytes, V = bytes](
     since: datetime | float | None = None,
     until: datetime | float | None = None,
     last: int | None = None,
-    timeout: float = DEFAULT_TIMEOUT,
+    timeout: float | None = DEFAULT_TIMEOUT,
     key_deserializer: Callable[[bytes], K] | WithContext[K] | None = None,
     value_deserializer: Callable[[bytes], V] | WithContext[V] | None = None,
     on_deserializer_error: Callable[[RecordDecodeError], None] | None = None,
@@ -39,12 +39,12 @@ def read[K = bytes, V = bytes](
 ) -> AsyncGenerator[ConsumerRecord[K, V]]:
     """Yield the committed records that a topic or a partition has when the loop begins.
 
-    Each partition keeps its order. `connection` has `bootstrap_servers` and the other connection
-    settings of `Consumer`, whose deserializers are the same too, but cannot be asynchronous.
+    Each partition keeps its order, except with `last`. `connection` has `bootstrap_servers` and the
+    other connection settings of `Consumer`, and its deserializers, which cannot be asynchronous.
 
     - `since`, `until`: select the records with a timestamp from `since` to before `until`. Each is
       a datetime with a time zone, or ms since 1970.
-    - `last`: yield only this many of the last selected records, with the partitions merged by time.
+    - `last`: take this many from the end of each partition, and yield as many newest ones, by time.
     - `timeout`: maximum time without progress, in seconds, as behind an open transaction.
 
     The loop never ends with a part of the range. It raises RequestTimeoutError instead, which names
@@ -63,7 +63,7 @@ class RangeRead:
         since: object,
         until: object,
         last: int | None,
-        timeout: float,
+        timeout: float | None,
         functions: tuple[Any, Any, Any],
         connection: dict[str, Any],
     ) -> None:
@@ -75,7 +75,8 @@ class RangeRead:
             raise ValueError(f"until is {until}, which is before since, {since}")
         self._times = TimeRange(since_ms, until_ms)
         self._last = None if last is None else at_least("last", last, 0)
-        self._timeout = at_least("timeout", timeout * 1000, 1) / 1000
+        seconds = DEFAULT_TIMEOUT if timeout is None else timeout
+        self._timeout = at_least("timeout", seconds * 1000, 1) / 1000
         self._decoder = ordinary_decoder(*functions)
         self._reader = RangeReader(connection)
 

@@ -20,9 +20,10 @@ from typing import Any, Final, Self, overload
 from duolog_protocol.errors import ConnectionClosedError, Error, OffsetOutOfRangeError
 
 from ..arguments import ArgumentTypeError, one_name
+from ..clock import request_seconds, within
 from ..consumer.pure.fetch_positions import deserialized
 from ..delivery_errors import copy_of
-from ..errors import RecordDecodeError
+from ..errors import IllegalOperationError, RecordDecodeError
 from ..lifecycle import ClientLifecycle
 from ..serializers import WithContext
 from ..values import Health
@@ -72,6 +73,7 @@ class Table[K = bytes, V = bytes](Mapping[K, V]):
         self._decoder = ordinary_decoder(
             key_deserializer, value_deserializer, on_deserializer_error
         )
+        self._key_decoder = ordinary_decoder(key_deserializer, None, lambda _error: None)
         self._has_byte_keys = key_deserializer is None
         self._on_change = on_change
         self._run: Callable[..., Awaitable[Any]] = _called
@@ -140,13 +142,19 @@ class Table[K = bytes, V = bytes](Mapping[K, V]):
         open transactions that are in the way.
         """
         reader = self._reader
-        limit = DEFAULT_TIMEOUT if timeout is None else timeout
+        limit = DEFAULT_TIMEOUT if timeout is None else request_seconds(timeout)
         self._check_running()
-        topic_id, partitions = await reader.look_up(self._topic)
-        ends = await reader.ends(partitions)
+        if asyncio.current_task() is self._following:
+            raise IllegalOperationError("`catch_up` in `on_change` would wait for itself")
+
+        late = f"the end of {self._topic!r} was not found within {limit} s"
+        async with within(limit, late) as time_limit:
+            topic_id, partitions = await reader.look_up(self._topic)
+            ends = await reader.ends(partitions)
 
         with suppress(TimeoutError):
-            async with asyncio.timeout(limit):
+            async with asyncio.timeout_at(time_limit.when()):
+                self._check_running()
                 while self._topic_id != topic_id or self._behind(ends):
                     self._advanced.clear()
                     await self._advanced.wait()
@@ -300,11 +308,15 @@ class Table[K = bytes, V = bytes](Mapping[K, V]):
     def _apply(self, rows: dict[K, V], records: Records) -> list[_Change]:
         changes = []
         for stored in records:
-            record = None if stored.key is None else deserialized(stored, self._decoder)
+            if stored.key is None:
+                continue
+            # A skipped value removes its key, because compaction will remove the older values.
+            whole = deserialized(stored, self._decoder)
+            record = whole or deserialized(stored, self._key_decoder)
             if record is None:
                 continue
             old = rows.get(record.key, _ABSENT)
-            if stored.value is not None:
+            if whole and stored.value is not None:
                 rows[record.key] = record.value
                 changes.append((record.key, None if old is _ABSENT else old, record.value))
             elif old is not _ABSENT:

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, is_protocol
 
 import pytest
 
@@ -65,6 +65,7 @@ SAMPLES = {
 }
 """Values for the other required parameters."""
 # fmt: on
+OF_BROKERS = {"Admin", "Producer", "Consumer", "ShareConsumer", "Table", "Processor"}
 NOT_TIMED = {"Delivery.result"}
 """These only look at a result; `BlockingProducer.send` returns their objects."""
 NOT_CALLED = {"ZkClient.forget_watch", "ZkClient.remove_listener"}
@@ -97,7 +98,8 @@ def cases(is_wanted) -> list[Case]:
     found = []
     for kind in sorted(duolog.__all__):
         cls = getattr(duolog, kind)
-        if inspect.isclass(cls) and not issubclass(cls, BaseException | tuple):
+        is_class = inspect.isclass(cls) and not is_protocol(cls)
+        if is_class and not issubclass(cls, BaseException | tuple):
             for method, _ in inspect.getmembers(cls, inspect.isfunction):
                 if not method.startswith("_") or method in ("__init__", "__call__"):
                     wanted = filter(is_wanted, parameters_of(kind, method).values())
@@ -154,11 +156,11 @@ class Program(AsyncExitStack):
         """Complete the given arguments with the addresses, and with all that are required."""
         base, parameters = kind.removeprefix("Blocking"), parameters_of(kind, method)
         values = {}
-        if method == "__init__" and base in ("Admin", "Producer", "Consumer", "ShareConsumer"):
+        if method == "__init__" and base in OF_BROKERS:
             values["bootstrap_servers"] = self.addresses[0]
         if method == "__init__" and base == "ZkClient":
             values |= {"hosts": self.addresses[1], "session_timeout": 2}
-        if method == "__init__" and base == "ShareConsumer":
+        if method == "__init__" and base in ("ShareConsumer", "Processor"):
             values["topics"] = "t"
         for name, parameter in parameters.items():
             is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
@@ -192,6 +194,8 @@ class Program(AsyncExitStack):
         if base == "Consumer":
             given = {"group_id": self.name, "auto_offset_reset": "earliest", **given}
             given["enable_auto_commit"] = False
+        if base == "Processor":
+            given["group_id"] = self.name
         if is_transactional:
             given["transactional_id"] = self.name
 
@@ -410,6 +414,9 @@ async def sent(program, case, function):
     is_setting = case.method == "__init__"
     given = {case.parameter: function}
     producer = await program.subject(case.kind, **(given if is_setting else {}))
+    if case.base == "Processor":
+        await call(producer.run, lambda _record, _state, send: send("other", b"1", b"key"))
+        return
     await call(producer.send, "other", b"1", b"key", **({} if is_setting else given))
     await call(producer.flush)
 
@@ -418,9 +425,20 @@ async def read(program, case, function):
     settings = {case.parameter: function, "group_id": None}
     if case.parameter == "on_deserializer_error":
         settings["value_deserializer"] = lambda _data: 1 / 0
+    if case.base in ("Table", "Processor"):
+        del settings["group_id"]
+        subject = await program.subject(case.kind, **settings)
+        if case.base == "Processor":
+            await call(subject.run, lambda *_: None)
+        return
     consumer = await program.subject(case.kind, "assign", **settings)
     await call(consumer.assign, PARTITION)
     await call(consumer.getone)
+
+
+async def changed(program, case, function):
+    await program.subject(case.kind, on_change=function)
+    await (await program.subject("Producer")).send_and_wait("t", b"1", b"key", partition=0)
 
 
 async def handled(program, case, function):
@@ -478,6 +496,7 @@ TRIGGERS = {
     "subscribe": (listened, None), "watch": (watched, None), "add_listener": (connected, None),
     "listen": (cached, None), "listen_fault": (cached, None), "partition_func": (entered, ["item"]),
     "utcnow": (entered, datetime.now(UTC)), "function": (with_context, b"1"),
+    "on_change": (changed, None),
 }
 """For each method or parameter, a program that makes the client call it, and a valid result."""
 # fmt: on

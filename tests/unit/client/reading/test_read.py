@@ -54,7 +54,10 @@ async def test_last_merges_the_partitions_by_time(scene) -> None:
         await store(scene, "wide", (None, value), partition=partition, timestamp_ms=delta_ms + 1)
     assert [await values(scene, "wide", last=count) for count in (0, 3, 9)] == ["", "cde", "abcde"]
     assert await values(scene, "wide", last=1, until=3) == "b"
-    assert await values(scene, TopicPartition("wide", 1)) == "be"
+    assert await values(scene, TopicPartition("wide", 1), timeout=None) == "be"
+
+    await store(scene, "wide", (None, "-"), partition=1, timestamp_ms=1)
+    assert await values(scene, "wide", last=2) == "de"
 
 
 @simulated()

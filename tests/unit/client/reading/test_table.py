@@ -8,6 +8,7 @@ import pytest
 from duolog import (
     BlockingTable,
     ConnectionClosedError,
+    IllegalOperationError,
     RequestTimeoutError,
     Table,
     blocking_read,
@@ -36,6 +37,28 @@ async def test_a_table_applies_tombstones_and_reports_later_changes(scene) -> No
         assert (dict(table), "a" in table, len(table)) == ({"c": "6"}, False, 1)
     assert changes == [("c", None, "5"), ("a", "4", None), ("c", "5", "6")]
     assert (table["c"], table.health().state) == ("6", "stopped")
+
+
+@simulated()
+async def test_a_skipped_value_leaves_the_same_content_as_after_a_restart(scene) -> None:
+    errors = []
+    options = {"key_deserializer": int, "value_deserializer": int, **connection(scene)}
+    await store(scene, "t", ("1", "1"), ("2", "2"))
+    async with Table("t", on_deserializer_error=errors.append, **options) as running:
+        await store(scene, "t", ("1", "bad"), ("bad", "3"))
+        await running.catch_up()
+        assert (dict(running), len(errors)) == ({2: 2}, 2)
+    async with Table("t", on_deserializer_error=errors.append, **options) as fresh:
+        assert dict(fresh) == {2: 2}
+
+
+@simulated()
+async def test_a_table_does_not_wait_for_itself(scene) -> None:
+    await store(scene, "t", ("a", "1"))
+    async with Table("t", on_change=lambda *_: table.catch_up(), **connection(scene)) as table:
+        await store(scene, "t", ("a", "2"))
+        with pytest.raises(IllegalOperationError, match="wait for itself"):
+            await table.catch_up()
 
 
 @simulated()
