@@ -37,6 +37,7 @@ _COPIED_BYTES: Final = 4096
 """Size up to which a copy of a batch costs less than a view."""
 _FIELDS_BEFORE_MAGIC: Final = 3
 _unpack_header: Final = BATCH_HEADER.unpack_from
+_unpack_length_and_epoch: Final = struct.Struct(">8xii").unpack_from
 _new: Final = tuple.__new__
 """Creates a named tuple directly, which takes half the time of a call of its class."""
 
@@ -127,6 +128,14 @@ def read_header(buffer: Buffer, position: int = 0) -> BatchHeader:
             f"{header.last_offset_delta}"
         )
     return header
+
+
+def size_and_epoch(buffer: bytes, position: int) -> tuple[int, int]:
+    """Read only the size and the leader epoch of a batch. Raises CorruptBatchError."""
+    batch_length, leader_epoch = _unpack_length_and_epoch(buffer, position)
+    if batch_length < MIN_BATCH_LENGTH:
+        read_header(buffer, position)  # which names the problem
+    return LOG_OVERHEAD_BYTES + batch_length, leader_epoch
 
 
 def check_batch(buffer: Buffer, position: int = 0, end: int | None = None) -> BatchHeader:

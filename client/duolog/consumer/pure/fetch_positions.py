@@ -32,6 +32,7 @@ from duolog_protocol.batches.batch_headers import (
     CorruptBatchError,
     check_batch,
     read_header,
+    size_and_epoch,
 )
 from duolog_protocol.batches.record_decoding import Record, control_type, records_of
 from duolog_protocol.broker.broker_messages import (
@@ -385,19 +386,19 @@ class PartitionPosition:
 
     def _scan(self, data: bytes) -> tuple[int, int]:
         """Note the epochs of the complete batches. Returns their size and the offset after them."""
-        end, next_offset = 0, -1
+        end, last = 0, -1
         epoch = self.epoch_before(self.fetch_offset)
         while len(data) - end >= HEADER_BYTES:
-            header = read_header(data, end)
-            if end + LOG_OVERHEAD_BYTES + header.batch_length > len(data):
+            size_bytes, leader_epoch = size_and_epoch(data, end)
+            if end + size_bytes > len(data):
                 break
-            end += LOG_OVERHEAD_BYTES + header.batch_length
-            next_offset = header.base_offset + header.last_offset_delta + 1
-            if header.leader_epoch != epoch:
-                epoch = header.leader_epoch
-                self._epochs.append((epoch, header.base_offset))
+            if leader_epoch != epoch:
+                epoch = leader_epoch
+                self._epochs.append((epoch, read_header(data, end).base_offset))
                 del self._epochs[:-MAX_EPOCHS_REMEMBERED]
-        return end, next_offset
+            last = end
+            end += size_bytes
+        return end, -1 if last < 0 else read_header(data, last).next_offset
 
     def _on_truncated(self, common: EpochEndOffset, *, may_reset: bool) -> None:
         """Continue at the first offset where the leader's log differs from the fetched records."""

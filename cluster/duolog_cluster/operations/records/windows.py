@@ -89,7 +89,9 @@ class Batch(NamedTuple):
 class Window:
     """The batches with records in a range of a partition's offsets."""
 
-    def __init__(self, start: int, wanted_end: int) -> None:
+    def __init__(self, start: int, wanted_end: int, *, joins: bool = False) -> None:
+        """`joins` makes small batches much faster, but decompresses them at once."""
+        self._joins = joins
         self.start = self.end = start
         self.wanted_end = wanted_end
         self.batches: deque[Batch] = deque()
@@ -109,7 +111,7 @@ class Window:
         """Add the next batches. The first one can move the start back, as far as `lowest`."""
         tp = TopicPartition(fetched.topic, fetched.partition)
         self.size_bytes += len(fetched.records)
-        for count, (stretch, is_aborted) in enumerate(_stretches(fetched, self.wanted_end), 1):
+        for count, (stretch, is_aborted) in enumerate(self._stretches(fetched), 1):
             data, at, header = stretch.data, stretch.position, stretch.header
             if stretch.is_joined or not count % _BATCHES_PER_TURN:
                 await asyncio.sleep(0)
@@ -142,15 +144,14 @@ class Window:
                     Batch(tp, data, at, header, start, end, state, stretch.stored_codec)
                 )
 
-
-def _stretches(fetched: FetchPartitionResponse, end_offset: int) -> Iterator[tuple[Stretch, bool]]:
-    """Yield the batches, each with whether its transaction was aborted."""
-    if fetched.aborted_transactions:
-        for at, header, is_aborted in batches_of(fetched):
-            yield Stretch(fetched.records, at, header, False), is_aborted
-    else:
-        for stretch in joined_batches(fetched.records, end_offset):
-            yield stretch, False
+    def _stretches(self, fetched: FetchPartitionResponse) -> Iterator[tuple[Stretch, bool]]:
+        """Yield the batches, each with whether its transaction was aborted."""
+        if self._joins and not fetched.aborted_transactions:
+            for stretch in joined_batches(fetched.records, self.wanted_end):
+                yield stretch, False
+        else:
+            for at, header, is_aborted in batches_of(fetched):
+                yield Stretch(fetched.records, at, header, False), is_aborted
 
 
 def _skipped(tp: TopicPartition, error: CorruptBatchError) -> str:
@@ -228,7 +229,7 @@ class WindowReader:
         """Read the start of a range, of which no record may be missed without a note."""
         start = unread.start
         unread.span = unread.end - start
-        window = await self.window(unread, max_bytes)
+        window = await self.window(unread, max_bytes, joins=True)
         if window.is_beyond_end:
             raise Error(
                 f"partition {unread.partition} was truncated during the read, and now ends before "
@@ -238,13 +239,15 @@ class WindowReader:
             self._skip("Some records were deleted before they were read.")
         return window
 
-    async def window(self, unread: Unread, max_bytes: int, *, is_backward: bool = False) -> Window:
+    async def window(
+        self, unread: Unread, max_bytes: int, *, is_backward: bool = False, joins: bool = False
+    ) -> Window:
         """Read about `unread.span` offsets at the near end of a range. Raises Error."""
         tp = TopicPartition(self._topic, unread.partition)
         while unread.start < unread.end:
             span = min(unread.span, unread.end - unread.start)
             start = unread.end - span if is_backward else unread.start
-            window = Window(start, start + span)
+            window = Window(start, start + span, joins=joins)
             try:
                 await self._fill(window, tp, unread.start, max_bytes)
             except OffsetOutOfRangeError:
