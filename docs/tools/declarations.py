@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from duolog.blocking.methods import original_of
+from duolog_protocol.compiled import path_of
 
 _WIDTH: Final = 88
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -34,7 +35,11 @@ class Attribute(NamedTuple):
 @cache
 def module_body(module: str) -> list[ast.stmt]:
     """Return the statements of an imported module."""
-    return ast.parse(Path(inspect.getfile(sys.modules[module])).read_text("utf-8")).body
+    path = Path(inspect.getfile(sys.modules[module]))
+    if path.suffix != ".py":  # a compiled module
+        package = sys.modules[module.partition(".")[0]]
+        path = Path(path_of(module, str(Path(inspect.getfile(package)).parents[1])))
+    return ast.parse(path.read_text("utf-8")).body
 
 
 def node_of(value: Any) -> Any:

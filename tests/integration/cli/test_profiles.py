@@ -204,7 +204,7 @@ def test_an_age_is_a_time(text, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "text", ["", "P", "1M", "yesterday", "2026-13-01", "9" * 30, "1769817600000000", "20261301"]
+    "text", ["", "P", "1M", "last week", "2026-13-01", "9" * 30, "1769817600000000", "20261301"]
 )
 def test_other_texts_are_no_times(text):
     with pytest.raises(ConfigError, match="must be a date and time"):

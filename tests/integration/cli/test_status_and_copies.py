@@ -10,7 +10,6 @@ import confluent_kafka
 import pytest
 
 from duolog import Consumer, Error, Producer, TopicPartition
-from duolog.brokers.offset_lookup import list_offsets
 from duolog_cluster.__main__ import main
 from duolog_cluster.operations.samples import read_offsets
 
@@ -236,11 +235,11 @@ async def test_a_copy_follows_its_options(duolog):
 
 
 async def test_a_copy_fails_if_a_new_leader_has_a_lower_stable_offset(duolog, monkeypatch):
-    def of_former_leader(*arguments, **keywords):
-        return list_offsets(*arguments, **keywords | {"isolation_level": 0})
+    async def of_former_leader(*_arguments):
+        return {}
 
     monkeypatch.setattr(
-        "duolog_cluster.cli.records.committed_records.list_offsets", of_former_leader
+        "duolog_cluster.cli.records.range_ends.find_open_transactions", of_former_leader
     )
     async with ledger(duolog) as producer, producer.transaction():
         await producer.send_and_wait("t", b"c")

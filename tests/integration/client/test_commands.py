@@ -61,7 +61,7 @@ async def test_a_loss_needs_consent(duolog, name):
     await duolog("produce", name, "-J", "-k", "key", given=lines)
     for change in ("-cretention.ms=1d", "-dretention.ms"):
         assert "deletes 1 of the 2 records" in await duolog.fails("topic", "alter", name, change)
-    assert "oldest records" in await duolog.fails("topic", "alter", name, "-cretention.bytes=1")
+    assert "deletes up to" in await duolog.fails("topic", "alter", name, "-cretention.bytes=1")
     await duolog("topic", "alter", name, "-cretention.bytes=1MB")
 
     await duolog("group", "reset-offsets", name, f"{name}:0=1", "--execute", "--yes")

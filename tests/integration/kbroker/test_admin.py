@@ -86,7 +86,7 @@ async def test_log_dirs_have_the_sizes_of_partitions(cluster: Cluster, admin: Ad
     assert sizes[T0] == 0 < sizes[T1]
     assert directory.error is None and directory.total_bytes >= directory.usable_bytes
     assert (await admin.describe_log_dirs([broker_id])).keys() == {broker_id}
-    with pytest.raises(BrokerNotAvailableError, match=f"broker 7 .* running are {broker_id}"):
+    with pytest.raises(BrokerNotAvailableError, match=f"broker 7 .* these are: {broker_id}"):
         await admin.describe_log_dirs([7])
 
 

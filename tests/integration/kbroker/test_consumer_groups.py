@@ -118,7 +118,8 @@ async def test_members_share_the_partitions_and_take_over(scene: Scene) -> None:
             await scene.send(6)
             mine, yours = await asyncio.gather(read(first, 3), read(second, 3))
             assert sorted(mine + yours) == list(range(6))
-            assert await first.getmany() == {}  # which finishes the records in progress
+            for member in first, second:
+                assert await member.getmany() == {}  # which finishes the records in progress
         await until(lambda: len(first.assignment()) == 6)
     assert await scene.committed() == dict.fromkeys(range(6), 3)
 

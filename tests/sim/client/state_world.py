@@ -198,7 +198,7 @@ class StateWorld(RequestWorld):
             del recent[:-3]
             send("out", [total, recent], record.key)
             if not self._is_calm:
-                await asyncio.sleep(rng.choices([0, 0.05, 0.7, 3], [12, 4, 2, 0.5])[0])
+                await self.world.sleep(rng.choices([0, 0.05, 0.7, 3], [12, 4, 2, 0.5])[0])
                 if rng.random() < 0.02:
                     raise HandlerError
 

@@ -101,7 +101,7 @@ async def test_single_records_continue_across_batches_and_markers(scene) -> None
     await scene.world.sleep(1)
     consumer = await scene.consumer(group_id="g")
     found = [((await consumer.getone()).offset, await consumer.position(T0)) for _ in range(5)]
-    assert found == [(0, 1), (1, 2), (3, 4), (5, 6), (6, 7)]
+    assert found == [(0, 1), (1, 3), (3, 5), (5, 6), (6, 8)]
 
 
 @simulated()

@@ -42,7 +42,7 @@ async def test_a_wrong_advertised_address_is_named(cluster, caplog, monkeypatch)
         refusing.bind(("127.0.0.1", 0))
         port = cluster.nodes[1].port = refusing.getsockname()[1]
         advice = f"advertises 127.0.0.1:{port}: if that broker runs, check its advertised.listeners"
-        async with Consumer("t", bootstrap_servers=cluster.address):
+        async with Consumer("t", bootstrap_servers=cluster.address, auto_offset_reset="earliest"):
             await until(lambda: advice in caplog.text)
         async with Producer(bootstrap_servers=cluster.address) as producer:
             await producer.partitions_for("t")

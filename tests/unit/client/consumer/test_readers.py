@@ -105,7 +105,7 @@ def test_a_program_that_loses_its_partition_in_each_batch_repeats_nothing(protoc
                 assert records[0].offset == first == (await committed(scene)).get(T0, 0)
                 await scene.world.sleep(6)
                 assert not consumer.assignment()
-            await consumer.getmany()
+            assert not await consumer.getmany(timeout_ms=5_000)  # finishes them, and rejoins
         assert await committed(scene) == {T0: 6}
 
     story()
