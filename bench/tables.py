@@ -85,10 +85,12 @@ def _rates(results: Results) -> Table:
 
 
 def _three_replicas(results: Results) -> Table:
-    yield ["Measurement", "kbroker", "Neither syncs", "Only kbroker syncs"]
+    yield ["Measurement", "kbroker", "Neither syncs", "Brokers' CPU time", "Only kbroker syncs"]
     for what in ("one at a time", "produce 100 B", "produce 1000 B"):
         row = results.row("replication", f"{what}, replicated")
-        yield [what, _value(row), _ratio(row), _ratio(results.row("replication", f"{what}, fsync"))]
+        cpu = results.row("replication", f"{what}, replicated: CPU of the brokers")
+        synced = results.row("replication", f"{what}, fsync")
+        yield [what, _value(row), _ratio(row), _ratio(cpu), _ratio(synced)]
 
 
 def _slow_disk(results: Results) -> Table:

@@ -26,9 +26,11 @@ class Script(NamedTuple):
     """It may need Apache's servers, or the load generators in C."""
 
 
-_FEW_RECORDS: Final = "--count 20000 --singles 50"
+_FEW_RECORDS: Final = "--count 20000 --singles 50 --seconds 0"
 SCRIPTS: Final = {
-    "shapes": Script("keyed single keyed_synced single_synced --pairs 5", "--seconds 0.1"),
+    "shapes": Script(
+        "keyed single keyed_synced single_synced --seconds 2 --pairs 5", "--seconds 0.1"
+    ),
     "kafka_clients": Script("--count 300000 --singles 1000 --pairs 3", _FEW_RECORDS),
     "replication": Script("--only rates --count 100000 --singles 1000 --pairs 5", _FEW_RECORDS),
     "disks": Script("--disks 3 --pairs 3", "--seconds 0.1"),

@@ -47,9 +47,10 @@ def rates(
         topic, count = rdkafka.create_topic(port, configs), arguments.count * factor
         for verb, per_s in ("produce", rdkafka.produced_per_s), ("consume", rdkafka.consumed_per_s):
             name, broker_s, client_s = f"{verb}_{size}", broker.cpu_s(), sum(os.times()[2:4])
-            found[name] = per_s(port, topic, size, count)
+            load = partial(per_s, port, topic, size, count)
+            found[name], total = rdkafka.repeated(load, count, arguments.seconds)
             broker_s, client_s = broker.cpu_s() - broker_s, sum(os.times()[2:4]) - client_s
-            found[f"{name}_cpu"], found[f"{name}_client"] = count / broker_s, client_s / broker_s
+            found[f"{name}_cpu"], found[f"{name}_client"] = total / broker_s, client_s / broker_s
         rdkafka.delete_topic(port, topic)
     cores = os.sched_getaffinity(0)
     broker.pin({min(cores)})
@@ -144,8 +145,8 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         alone.row("kbroker resident, after the load", "MB", "loaded_mb", loaded),
     )
     session.notes.append(
-        f"{arguments.count:,} records of 1 KB and three times as many of 100 bytes in each run; "
-        "the first pair is a warm-up and not counted"
+        f"{arguments.count:,} records of 1 KB and three times as many of 100 bytes, repeated for "
+        f"{arguments.seconds:g} s in each run; the first pair is a warm-up and not counted"
     )
 
 
@@ -161,6 +162,7 @@ def main(arguments_given: list[str] | None = None) -> int:
         default=3000,
         help="number of records sent one at a time (default %(default)s)",
     )
+    options.add_argument("--seconds", type=float, default=2, help="minimum time of a bulk load")
     arguments = options.parse_args(arguments_given)
     return claim("Kafka's clients: kbroker and Apache Kafka", arguments, NAMES, run)
 

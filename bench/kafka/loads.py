@@ -9,6 +9,8 @@ from __future__ import annotations
 import argparse
 import itertools
 import math
+import os
+import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
@@ -23,8 +25,13 @@ from confluent_kafka.cimpl import NewTopic
 from tests.harness.clusters import MIN_ISR
 from tests.harness.processes import NoFigureError, Process
 
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.records import BatchBuilder
+
+from ..common import programs
 from ..common.session import Figures
 from . import rdkafka
+from .raw_requests import produce_request, response_layout
 
 TIMEOUT_S: Final = 60
 VALUE: Final = b'{"id":"%s","kind":"click","page":"/catalog/tools","agent":"mobile","ms":12}' % (
@@ -33,6 +40,7 @@ VALUE: Final = b'{"id":"%s","kind":"click","page":"/catalog/tools","agent":"mobi
 LARGE_VALUE: Final = bytes(10_000)
 PACED_PER_S: Final = 5_000
 STEADY_PER_S: Final = 2_000
+_LOCKSTEP_COUNT: Final = 30_000
 Run = Callable[[float], Figures]
 """Applies a load for some seconds. `rate` and `per_cpu_s` count operations per second and per CPU
 second of the brokers; `cpu_us` and `client_us` are the CPU times of brokers and clients for one."""
@@ -110,7 +118,12 @@ class Target(NamedTuple):
 
     @contextmanager
     def repeat_and_read(
-        self, step: Callable[[], int], topic: str, partitions: int, records: int = 1
+        self,
+        step: Callable[[], int],
+        topic: str,
+        partitions: int,
+        records: int = 1,
+        client_s: Callable[[], float] = time.process_time,
     ) -> Iterator[Run]:
         """Like `repeat`, for operations that write `records` each. Reads them all at the end."""
         sent = partitions  # `topic` has written one record to each
@@ -121,7 +134,7 @@ class Target(NamedTuple):
             sent += operations * records
             return operations
 
-        yield self.repeat(counted)
+        yield self.repeat(counted, client_s)
         if (found := self._count_records(topic, partitions)) != sent:
             raise NoFigureError(f"{sent} records were acknowledged, but the topic has {found}")
 
@@ -214,6 +227,28 @@ def producers(target: Target) -> Iterator[Run]:
         single = {"linger.ms": 0, "batch.num.messages": 1}
         step = _burst(topic, [target.producer(single) for _ in range(50)], 500)
         with target.repeat_and_read(step, topic, 12) as run:
+            yield run
+
+
+@contextmanager
+def lockstep(target: Target, codec: Codec = Codec.NONE) -> Iterator[Run]:
+    """Do what `producers` does with a generator in C, which needs less CPU time than a broker."""
+    program = programs.build([Path(__file__).with_name("lockstep.c")])
+    builder = BatchBuilder()
+    builder.append(int(time.time() * 1000), b"user", VALUE)
+
+    with target.topic(12) as topic:
+        name = topic.encode()
+        requests = [produce_request(name, number, builder.build(codec)) for number in range(12)]
+        numbers = target.port, 50, _LOCKSTEP_COUNT, len(requests[0]), *response_layout(name)
+
+        def step() -> int:
+            command = [str(each) for each in (program, *numbers)]
+            if subprocess.run(command, input=b"".join(requests), check=False).returncode:
+                raise NoFigureError("the generator has failed")
+            return _LOCKSTEP_COUNT
+
+        with target.repeat_and_read(step, topic, 12, client_s=lambda: sum(os.times()[2:4])) as run:
             yield run
 
 

@@ -26,6 +26,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final
 
+import confluent_kafka
 from tests.harness.clusters import SIZE
 from tests.harness.processes import NoFigureError
 
@@ -34,6 +35,7 @@ from kbroker.coordinator.pure.record_batches import encode_batch, record_ends
 from ..common.session import Figures, Pairs, Session, Wanted, claim, parser
 from ..zk.sessions import allow_many_files
 from .planned import NONE
+from .raw_requests import produce_request, response_layout
 from .steady_producers import Load, SteadyProducer
 from .three_brokers import TIMEOUT_S, Brokers, WatchingMember, apache_brokers, duolog_brokers
 
@@ -50,21 +52,16 @@ ROWS: Final = {
     "rebalances": ("", NONE),
     "peak memory": ("MB", None),
 }
-_RESPONSE_BYTES: Final = 52 + len(TOPIC)
-_ERROR_AT: Final = 23 + len(TOPIC)
-"""Position of the low byte of the error code in a response of version 7."""
+NEWCOMER: Final = "first record of a new client"
+_ALL_ROWS: Final = ROWS | {NEWCOMER: ("s", Wanted(1, at_most=True, absolute=True))}
+_RESPONSE_BYTES, _ERROR_AT = response_layout(TOPIC)
 _UNLIMITED: Final = 1 << 40
 _TICK_S: Final = 0.002
 
 
 def _request(partition: int, value_bytes: int) -> bytes:
     batch = encode_batch(record_ends([(b"", bytes(value_bytes))]), int(time.time() * 1000), None)
-    header = struct.pack(">hhih", 0, 7, 1, 0)  # Produce version 7, without a client id
-    options = struct.pack(">hhi", -1, -1, 30_000)  # no transaction, acks=all, the timeout
-    topics = struct.pack(">ih", 1, len(TOPIC)) + TOPIC
-    partitions = struct.pack(">iii", 1, partition, len(batch)) + batch
-    body = header + options + topics + partitions
-    return struct.pack(">i", len(body)) + body
+    return produce_request(TOPIC, partition, batch)
 
 
 class _Connection:
@@ -156,6 +153,18 @@ def _count_changes(brokers: Brokers, stop: threading.Event) -> int:
     return len(changed)
 
 
+def _newcomer_s(brokers: Brokers, delay_s: float) -> float:
+    """Return the time in which a new producer connects, and gets its first acknowledgement."""
+    time.sleep(delay_s)
+    start_s, errors = time.monotonic(), list[object]()
+    producer = confluent_kafka.Producer(brokers.rdkafka_settings)
+    producer.produce(TOPIC.decode(), b"", on_delivery=lambda error, _record: errors.append(error))
+    producer.flush(TIMEOUT_S)
+    if errors != [None]:
+        raise NoFigureError(f"the record of a new client has failed: {errors}")
+    return time.monotonic() - start_s
+
+
 def _overload(session: Session, brokers: Brokers, connections_count: int, rate: float) -> Figures:
     arguments = session.arguments
     log = session.directory / f"light-{time.monotonic_ns()}.log"
@@ -163,11 +172,13 @@ def _overload(session: Session, brokers: Brokers, connections_count: int, rate: 
     with ExitStack() as stack:
         member = stack.enter_context(closing(WatchingMember(brokers, LIGHT.topic)))
         light = stack.enter_context(SteadyProducer("librdkafka", brokers, LIGHT, log, arguments))
-        changes = stack.enter_context(ThreadPoolExecutor()).submit(_count_changes, brokers, stop)
+        threads = stack.enter_context(ThreadPoolExecutor())
+        changes = threads.submit(_count_changes, brokers, stop)
         stack.callback(stop.set)
 
         connections = _connect(brokers, connections_count, arguments.value_bytes)
         start_ns = time.monotonic_ns()
+        newcomer = threads.submit(_newcomer_s, brokers, min(1.5, arguments.seconds / 2))
         figures = flood(connections, arguments.seconds, rate)
         records = [record for record in light.finish() if record.sent_ns >= start_ns]
 
@@ -176,6 +187,7 @@ def _overload(session: Session, brokers: Brokers, connections_count: int, rate: 
     return figures | {
         "light p99": latencies[len(latencies) * 99 // 100],
         "changed leaders or ISRs": changes.result(),
+        NEWCOMER: newcomer.result(),
         "rebalances": member.rebalances_count,
         "peak memory": max(process.rss_mb("VmHWM") for process in brokers.processes),
     }
@@ -199,7 +211,7 @@ def measure(session: Session, brokers: Brokers, *, is_jvm: bool) -> Figures:
     for count, factor in itertools.product(arguments.connections, arguments.factors):
         figures = _overload(session, brokers, count, factor * peak)
         figures["share of the peak"] = figures["rate"] / peak
-        results |= {f"{count} connections, {factor} ×: {name}": figures[name] for name in ROWS}
+        results |= {f"{count} connections, {factor} ×: {x}": figures[x] for x in _ALL_ROWS}
     return results
 
 
@@ -214,7 +226,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
             results.theirs.append(measure(session, brokers, is_jvm=True))
 
     for name in results.ours[0]:
-        unit, wanted = ROWS[name.partition(": ")[2]]
+        unit, wanted = _ALL_ROWS[name.partition(": ")[2]]
         session.add(results.row(name, unit, name, wanted))
 
 

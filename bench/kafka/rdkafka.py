@@ -9,6 +9,7 @@ import os
 import shlex
 import time
 import uuid
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -127,6 +128,15 @@ def consumed_per_s(port: int, topic: str, size: int, count: int, *settings: str)
     # If its queue fills up, librdkafka stops fetching for a second.
     queue = "queued.min.messages=10000000", "queued.max.messages.kbytes=2000000"
     return _bulk_rate("consume", port, topic, count, size, *queue, *settings)
+
+
+def repeated(rate_of: Callable[[], float], count: int, seconds: float) -> tuple[float, int]:
+    """Repeat a load of `count` records for at least `seconds`. Returns its rate and its records."""
+    total_count, total_s = 0, 0.0
+    while not total_count or total_s < seconds:
+        total_s += count / rate_of()
+        total_count += count
+    return total_count / total_s, total_count
 
 
 def one_at_a_time(port: int, topic: str, count: int, *, one_core: bool = True) -> dict[str, float]:

@@ -87,21 +87,21 @@ def rates(
     """Measure all rates, and the CPU time of all brokers per record, with a new topic."""
     found = Figures()
 
-    @contextmanager
-    def cpu(name: str, count: int) -> Iterator[None]:
-        before = sum(each.cpu_s() for each in brokers)
-        yield
-        found[f"{name}_cpu_us"] = (sum(each.cpu_s() for each in brokers) - before) / count * 1e6
+    def cpu_us() -> float:
+        return sum(each.cpu_s() for each in brokers) * 1e6
 
     topic = rdkafka.create_topic(port, configs, SIZE)
-    with cpu("single", arguments.singles + rdkafka.WARMUP_COUNT):
-        found |= rdkafka.one_at_a_time(port, topic, arguments.singles, one_core=False)
+    before_us, single_count = cpu_us(), arguments.singles + rdkafka.WARMUP_COUNT
+    found |= rdkafka.one_at_a_time(port, topic, arguments.singles, one_core=False)
+    found["single_cpu_us"] = (cpu_us() - before_us) / single_count
+
+    sent: dict[int, int] = {}
     for size, factor in SIZES.items():
-        count = arguments.count * factor
-        with cpu(f"produce_{size}", count):
-            found[f"produce_{size}"] = rdkafka.produced_per_s(port, topic, size, count)
-    sent = {size: arguments.count * factor for size, factor in SIZES.items()}
-    sent[100] += arguments.singles + rdkafka.WARMUP_COUNT
+        name, before_us, count = f"produce_{size}", cpu_us(), arguments.count * factor
+        load = partial(rdkafka.produced_per_s, port, topic, size, count)
+        found[name], sent[size] = rdkafka.repeated(load, count, arguments.seconds)
+        found[f"{name}_cpu_us"] = (cpu_us() - before_us) / sent[size]
+    sent[100] += single_count
     total = sum(sent.values())
     mean_size = sum(size * count for size, count in sent.items()) // total
     rdkafka.consumed_per_s(port, topic, mean_size, total)
@@ -159,7 +159,8 @@ def compare_rates(session: Session, arguments: argparse.Namespace) -> None:
         )
     session.add(pairs.row("one at a time p99, replicated", "ms", "single_p99_ms"))
     session.notes.append(
-        f"{arguments.count:,} records of 1 KB and three times as many of 100 bytes in each run"
+        f"{arguments.count:,} records of 1 KB and three times as many of 100 bytes, repeated for "
+        f"{arguments.seconds:g} s in each run"
     )
 
 
@@ -182,6 +183,7 @@ def main(arguments_given: list[str] | None = None) -> int:
         ("--warmups", 0, "additional warm-up runs of Apache Kafka"),
     ):
         options.add_argument(name, type=int, default=default, help=f"{what} (default {default})")
+    options.add_argument("--seconds", type=float, default=2, help="minimum time of a bulk load")
     arguments = options.parse_args(arguments_given)
     return claim("Three replicas: kbroker and Apache Kafka", arguments, NAMES, run)
 

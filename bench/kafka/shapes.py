@@ -31,6 +31,7 @@ from tests.harness.ports import free_ports
 from tests.harness.processes import Daemon, NoFigureError, Process
 
 from duolog_cluster.security.files import SecurityFiles
+from duolog_protocol.batches.compression import Codec
 
 from ..common.session import HERE, Figures, Pairs, Row, Session, Wanted, claim, parser
 from . import loads, rdkafka, security
@@ -91,6 +92,12 @@ SHAPES: Final = {
 for _codec in ("lz4", "zstd"):
     SHAPES[_codec] = Shape(
         f"topic with {_codec}", partial(loads.recompressed, codec=_codec), {"replicated": 0.5}
+    )
+for _each in Codec:
+    SHAPES[f"lockstep_{_each.name.lower()}"] = Shape(
+        f"50 raw producers, one record a request, codec {_each.name.lower()}",
+        partial(loads.lockstep, codec=_each),
+        {"replicated": 1.5},
     )
 for _name in ("keyed", "single"):
     SHAPES[f"{_name}_synced"] = Shape(

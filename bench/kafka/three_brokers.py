@@ -15,7 +15,7 @@ from confluent_kafka.cimpl import NewTopic
 from tests.harness.clusters import MIN_ISR, SIZE, BrokerCluster
 from tests.harness.originals import key_store
 from tests.harness.processes import NoFigureError
-from tests.harness.servers import Server
+from tests.harness.servers import Server, Settings
 from tests.harness.tls_files import DATA
 from tests.harness.waits import poll
 
@@ -87,12 +87,15 @@ class Brokers:
 
 
 @contextmanager
-def duolog_brokers(directory: Path, *, has_tls: bool = False) -> Iterator[Brokers]:
+def duolog_brokers(
+    directory: Path, settings: Settings | None = None, *, has_tls: bool = False
+) -> Iterator[Brokers]:
     """Run three zkservers and three kbrokers. With TLS, the brokers use it among themselves too."""
     cluster = BrokerCluster(directory)
-    if has_tls:
-        for broker in cluster.brokers:
-            broker.settings = {
+    for broker in cluster.brokers:
+        broker.settings = dict(settings or {})
+        if has_tls:
+            broker.settings |= {
                 "listeners": f"PLAINTEXT://{broker.address},SSL://{broker.secure_address}",
                 "inter.broker.listener.name": "SSL",
                 "ssl.keystore.location": key_store(directory, "server"),
@@ -103,9 +106,11 @@ def duolog_brokers(directory: Path, *, has_tls: bool = False) -> Iterator[Broker
 
 
 @contextmanager
-def apache_brokers(arguments: argparse.Namespace, directory: Path) -> Iterator[Brokers]:
+def apache_brokers(
+    arguments: argparse.Namespace, directory: Path, settings: Settings | None = None
+) -> Iterator[Brokers]:
     """Run three nodes of Apache Kafka."""
-    with apache_cluster(arguments, directory) as nodes:
+    with apache_cluster(arguments, directory, SIZE, settings) as nodes:
         rdkafka.wait_for_brokers(nodes[0].port, SIZE)
         yield Brokers(nodes)
 
