@@ -133,7 +133,7 @@ async def test_both_ways_move_keys_to_the_same_partitions(duolog, partitioner):
     expected = await record_by_record(duolog, "t", "a", *options)
     done = await duolog.try_("topic", "copy", "t", "b", *options)
     assert done.out == expected.out == "copied 99 records\n"
-    assert ("were placed by murmur2" in done.errors) == (partitioner == "crc32")
+    assert f"repartitioned by key, using {partitioner}" in done.errors
     assert await stored(duolog, "b") == await stored(duolog, "a")
 
 
