@@ -32,8 +32,8 @@ DEFAULT_TIMEOUT: Final = 90.0
 TOPIC_WAIT_MS: Final = 5_000
 """Time after which a topic counts as missing. Brokers learn of a new one at different times."""
 _NAMING_SECONDS: Final = 5
-_MAX_RECORDS: Final = 10_000
-"""Number of records after which other tasks get a turn."""
+_MAX_RECORDS: Final = 1_000
+"""Number of records that are taken at a time. Longer lists would wake the garbage collector."""
 _OFFSET_OF: Final = attrgetter("offset")
 _DESERIALIZER_OPTIONS: Final = ("key_deserializer", "value_deserializer", "on_deserializer_error")
 

@@ -28,15 +28,17 @@ from ..lifecycle import ClientLifecycle
 from ..serializers import WithContext
 from ..values import Health
 from .range_reader import DEFAULT_TIMEOUT, RangeReader, Records, check_options, ordinary_decoder
-from .ranges import Offsets
+from .ranges import Offsets, Ranges
 
 METADATA_MAX_AGE_MS: Final = 5_000
 """Time after which a table notices new partitions by itself."""
 _RECORDS_PER_TURN: Final = 5_000
 _RETRY_SECONDS: Final = 1
 _KEY_OF: Final = attrgetter("key")
+_VALUE_OF: Final = attrgetter("value")
 _ABSENT: Final[Any] = object()
 
+type _ByKey = dict[Any, Any]
 type _Change = tuple[Any, Any, Any]
 """A key, with its old and its new value."""
 
@@ -275,15 +277,47 @@ class Table[K = bytes, V = bytes](Mapping[K, V]):
         reader = self._reader
         topic_id, partitions = await reader.look_up(self._topic)
         ranges = await reader.ranges(partitions)
-        latest: dict[int, dict[Any, Any]] = {tp.partition: {} for tp in partitions}
-        async for records in reader.read(ranges, timeout):
-            latest[records[0].partition].update(zip(map(_KEY_OF, records), records, strict=True))
+        rows = await self._stored_rows(ranges, timeout) if self._decoder.finish is None else None
+        if rows is None:
+            rows = await self._rows_of_records(ranges, timeout)
         await reader.confirm(self._topic, topic_id)
+        self._rows, self._topic_id = rows, topic_id
+        self._positions = {tp: offsets.stop for tp, offsets in ranges.items()}
 
+    async def _latest(self, ranges: Ranges, timeout: float, *, only_values: bool) -> list[_ByKey]:
+        """Return the last record or value of each key, for each partition."""
+        latest: dict[int, _ByKey] = {tp.partition: {} for tp in ranges}
+        async for records in self._reader.read(ranges, timeout):
+            kept = map(_VALUE_OF, records) if only_values else records
+            by_key = latest[records[0].partition]
+            by_key.update(zip(map(_KEY_OF, records), kept, strict=True))
+            by_key.pop(None, None)
+        return list(latest.values())
+
+    async def _stored_rows(self, ranges: Ranges, timeout: float) -> _ByKey | None:
+        """Load bytes without keeping their records. Returns None if a key is in two partitions."""
+        partitions = await self._latest(ranges, timeout, only_values=True)
+        key_count = sum(map(len, partitions))
+        rows: _ByKey = {}
+        deleted = []
+        while partitions:
+            by_key = partitions.pop()
+            rows |= by_key
+            deleted += [key for key, value in by_key.items() if value is None]
+            await asyncio.sleep(0)
+
+        if len(rows) < key_count:
+            return None
+        for key in deleted:
+            del rows[key]
+        return rows
+
+    async def _rows_of_records(self, ranges: Ranges, timeout: float) -> dict[K, V]:
         # A topic that has grown has some keys in two partitions, and only times tell their order.
-        merged: dict[Any, Any] = {}
-        while latest:
-            _, by_key = latest.popitem()
+        partitions = await self._latest(ranges, timeout, only_values=False)
+        merged: _ByKey = {}
+        while partitions:
+            by_key = partitions.pop()
             for key in merged.keys() & by_key.keys():
                 by_key[key] = max(merged[key], by_key[key], key=attrgetter("timestamp"))
             merged |= by_key
@@ -291,19 +325,9 @@ class Table[K = bytes, V = bytes](Mapping[K, V]):
 
         rows: dict[K, V] = {}
         for chunk in batched(merged.values(), _RECORDS_PER_TURN, strict=False):
-            await self._run(self._fill, rows, chunk)
+            await self._run(self._apply, rows, chunk)
             await asyncio.sleep(0)
-        self._rows, self._topic_id = rows, topic_id
-        self._positions = {tp: offsets.stop for tp, offsets in ranges.items()}
-
-    def _fill(self, rows: dict[K, V], records: Records) -> None:
-        if self._decoder.finish is not None:
-            self._apply(rows, records)
-            return
-        for record in records:
-            key, value = record.key, record.value
-            if key is not None and value is not None:
-                rows[key] = value
+        return rows
 
     def _apply(self, rows: dict[K, V], records: Records) -> list[_Change]:
         changes = []

@@ -53,6 +53,19 @@ async def test_a_skipped_value_leaves_the_same_content_as_after_a_restart(scene)
 
 
 @simulated()
+async def test_a_table_of_bytes_loads_tombstones_and_moved_keys(scene) -> None:
+    await store(scene, "t", ("a", "old"), ("b", "old"), (None, "x"), ("c", "1"), ("c", None))
+    async with Table("t", **connection(scene)) as table:
+        assert dict(table) == {b"a": b"old", b"b": b"old"}
+
+    await scene.admin.create_partitions({"t": 2})
+    await store(scene, "t", ("a", "new"), partition=1)
+    await store(scene, "t", ("b", "older"), partition=1, timestamp_ms=1)
+    async with Table("t", **connection(scene)) as table:
+        assert dict(table) == {b"a": b"new", b"b": b"old"}
+
+
+@simulated()
 async def test_a_table_does_not_wait_for_itself(scene) -> None:
     await store(scene, "t", ("a", "1"))
     async with Table("t", on_change=lambda *_: table.catch_up(), **connection(scene)) as table:
