@@ -4,7 +4,7 @@ import socket
 import subprocess
 from contextlib import contextmanager
 
-DEFAULT_PORTS = (2181, 2182, 2183, 8080, 8081, 9092, 9093, 9094, 9192)
+DEFAULT_PORTS = (2181, 2182, 2183, 8080, 8081, 9092, 9093, 9094)
 
 
 @contextmanager

@@ -15,12 +15,9 @@ from tests.harness.waits import poll
 from .console import CTRL_C, Console
 from .support import kill, program, run
 
-LEFT_OUT = re.compile(
-    r"docker |make |python3 -m venv|\. ~/|pip install|mkdir ~/|\w+ --data |duolog .*\b9192\b"
-)
+LEFT_OUT = re.compile(r"docker |make |python3 -m venv|\. ~/|pip install|mkdir ~/|\w+ --data ")
 """The environment of these tests is the result of the installation. The README offers the separate
-daemons as an alternative to `duolog up`, which keeps running here. Its second cluster, on port
-9192, runs in the background, which Windows lacks."""
+daemons as an alternative to `duolog up`, which keeps running here."""
 ON_WINDOWS = {
     r"/tmp/duolog-\S+": "...",
     "killed by SIGKILL": "killed",
