@@ -42,11 +42,22 @@ def module_body(module: str) -> list[ast.stmt]:
     return ast.parse(path.read_text("utf-8")).body
 
 
+def _definitions(body: list[ast.stmt], name: str) -> list[Any]:
+    """Also find one in the `else` of `if TYPE_CHECKING`."""
+    found: list[Any] = []
+    for statement in body:
+        if isinstance(statement, ast.If):
+            found += _definitions(statement.orelse, name)
+        elif isinstance(statement, Function | ast.ClassDef) and statement.name == name:
+            found.append(statement)
+    return found
+
+
 def node_of(value: Any) -> Any:
     """Return the statement that defines a class or a function."""
     body, found = module_body(value.__module__), None
     for name in value.__qualname__.split("."):
-        found = [x for x in body if isinstance(x, Function | ast.ClassDef) and x.name == name][-1]
+        found = _definitions(body, name)[-1]
         body = found.body
     return found
 
@@ -65,7 +76,7 @@ def own_classes(cls: type) -> list[type]:
 def constructor(cls: type) -> Any:
     """Return the `__init__` that the source gives a class; None if it is generated or missing."""
     for owner in reversed(own_classes(cls)):
-        if any(isinstance(x, Function) and x.name == "__init__" for x in node_of(owner).body):
+        if _definitions(node_of(owner).body, "__init__"):
             return vars(owner)["__init__"]
     return None
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 from docs.tools import commands, metrics, reference, settings
+from docs.tools.declarations import constructor
 from docs.tools.markdown import UndocumentedError, inline, prose, table
 
 import duolog
@@ -96,3 +97,7 @@ def test_docstrings_keep_their_lists_and_examples() -> None:
         "Arguments:",
         "- `a`: first too",
     ]
+
+
+def test_a_constructor_is_found_beside_its_form_for_type_checkers():
+    assert constructor(duolog.BlockingProducer) is duolog.BlockingProducer.__init__
