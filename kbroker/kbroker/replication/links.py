@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from duolog_protocol.broker.broker_messages import FETCH
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     BrokerError,
@@ -246,12 +245,11 @@ class ReplicationLinks:
                 )
         else:
             # The requests and the fetch session of the previous connection are gone.
-            fetch_version = (link.endpoint.versions or {}).get(FETCH.key, 0)
             source.failures = 0
             source.link = None if link.closed else link
             source.address = address
             source.in_flight = 0
-            source.fetcher.on_connected(fetch_version)
+            source.fetcher.on_connected()
             self.on_link(broker.broker_id, not link.closed)
         finally:
             source.is_connecting = False

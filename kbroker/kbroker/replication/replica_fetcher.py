@@ -71,9 +71,9 @@ class ReplicaFetcher:
         if self.session.remove(key):
             self._on_ready()  # the next request may wait for a sync whose callback is now lost
 
-    def on_connected(self, fetch_version: int) -> None:
+    def on_connected(self) -> None:
         """Begin a session on a new connection."""
-        self.session.on_connected(fetch_version)
+        self.session.begin()
 
     def next_due_ms(self) -> int | None:
         """Return when a fetch offset or a completed sync can next be sent; None if none waits."""

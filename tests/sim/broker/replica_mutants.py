@@ -6,7 +6,6 @@ from typing import Final
 
 from kbroker.replication.fetches.follower_fetches import FollowerFetches
 from kbroker.replication.followed_partition import FollowedPartition
-from kbroker.replication.pure.fetch_session import FetchSession
 from tests.sim.planted import Edit, by_name, mutant
 
 CI_SEEDS: Final = range(20)
@@ -23,11 +22,6 @@ MUTANTS: Final = by_name(
             "follower_reports_too_early",
             "A follower that fetches ahead reports the end of its log as stored.",
             Edit(FollowedPartition, "stored_offset", "stored_end_offset", "log.log_end_offset"),
-        ),
-        mutant(
-            "fetches_ahead_of_old_leader",
-            "A follower fetches ahead although its leader doesn't know stored offsets.",
-            Edit(FetchSession, "on_connected", ">= FIRST_WITH_STORED_OFFSETS", ">= 0"),
         ),
     ],
     CI_SEEDS,

@@ -8,8 +8,7 @@ leader that these records are stored.
 On a slow and busy disk, the leader's next records would wait for the running sync, for the one that
 stores the previous records, and then for their own. The follower therefore *fetches ahead*: it
 sends the next position at once, together with the end of its stored records. After the sync, it
-sends the new end in a *report*, which is a position that asks for no records. Only a leader with
-version 3 of Fetch can tell the two offsets apart.
+sends the new end in a *report*, which is a position that asks for no records.
 
     REPORTED    -> SYNCING     a position is sent while its records are not stored
     SYNCING     -> UNREPORTED  a sync ends
@@ -50,9 +49,6 @@ REPORT_MAX_BYTES: Final = 0
 """The `partition_max_bytes` with which a follower only reports a sync, and asks for no records."""
 MAX_AHEAD_MS: Final = 250
 """A follower stops fetching once a sync takes this long, so that its leader notices a hung disk."""
-FIRST_WITH_STORED_OFFSETS: Final = 3
-"""First version of the native Fetch request in which a follower sends its synced offsets
-separately. A leader with an older version takes every fetch offset as stored."""
 _FULL_WAIT_MS: Final = 5
 """The `max_wait_ms` of a Fetch request with the maximum number of partitions. It is short, because
 more partitions may be waiting for the next request."""
@@ -151,8 +147,6 @@ class FetchSession[P: PartitionFetchState]:
         self._cut_off: set[P] = set()
         """Partitions whose leader last answered that it cannot read its metadata (`CUT_OFF`)."""
 
-        self._has_stored_offsets = False
-        """Whether the leader's version of Fetch has the field `stored_offsets`."""
         self._session_id = 0
         """Id of the session; 0 until the first answer."""
         self._first_request: FetchRequest | None = None
@@ -188,7 +182,6 @@ class FetchSession[P: PartitionFetchState]:
             is_queued = partition.sent_in == _UNSENT or state is SyncState.UNREPORTED
             assert (partition in self._queue) == is_queued, (key, state, partition.sent_in)
             assert (partition in self._syncing_since_ms) == (state is SyncState.SYNCING), key
-            assert state is SyncState.REPORTED or self._has_stored_offsets, (key, state)
         for partition in [*self._queue, *self._syncing_since_ms, *self._cut_off]:
             assert self.partitions.get(partition.key) is partition, partition.key
 
@@ -226,11 +219,6 @@ class FetchSession[P: PartitionFetchState]:
         """
         if partition.state is SyncState.SYNCING:
             self._change(partition, SyncState.UNREPORTED, partition.sent_in)
-
-    def on_connected(self, fetch_version: int) -> None:
-        """Begin a fetch session on a new connection to a leader with this version of Fetch."""
-        self._has_stored_offsets = fetch_version >= FIRST_WITH_STORED_OFFSETS
-        self.begin()
 
     def begin(self) -> None:
         """Begin a new fetch session: resend all fetch offsets, and ignore earlier responses."""
@@ -330,7 +318,6 @@ class FetchSession[P: PartitionFetchState]:
 
         stored_offsets: tuple[int, ...] = ()
         if has_two_offsets:
-            assert self._has_stored_offsets, positions
             stored_offsets = tuple([partition.reported_offset for partition in listed])
 
         request = FetchRequest(
@@ -411,9 +398,7 @@ class FetchSession[P: PartitionFetchState]:
         offset must never decrease, or the leader would conclude that records were lost. It can
         decrease with `durability=replicated`, when a transactional batch suddenly requires a sync.
         """
-        if not (partition.may_fetch_ahead and self._has_stored_offsets):
-            return False
-        return partition.reported_offset <= partition.stored_offset()
+        return partition.may_fetch_ahead and partition.reported_offset <= partition.stored_offset()
 
     def _unstored_ms(self, now_ms: int) -> int:
         """Return the longest time that a partition has been syncing while it fetches, or -1."""

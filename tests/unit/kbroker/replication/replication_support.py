@@ -13,7 +13,6 @@ from typing import Any
 from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.broker.broker_messages import (
-    FETCH,
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -91,7 +90,6 @@ class Node:
         self.files = files
         self.directory = directory
         self.halted: list[Exception] = []
-        self.fetch_version = FETCH.max_version
         self.start()
 
     def start(self) -> None:
@@ -174,7 +172,7 @@ class Node:
         leader = self.cluster.nodes[self.source]
         if self.source_epoch != leader.epoch:  # the connection to its former process has ended
             self.source_epoch = leader.epoch
-            self.fetcher.on_connected(leader.fetch_version)
+            self.fetcher.on_connected()
         request = self.fetcher.next_request(self.broker_id, self.epoch)
         if request is None:
             return None

@@ -16,11 +16,10 @@ from .replication_support import KEY, Cluster, Context
 TICK_MS = 400
 
 
-async def begin(tmp_path, count=2, *, sync_ms=3, is_busy=True, leader_version=3):
+async def begin(tmp_path, count=2, *, sync_ms=3, is_busy=True):
     """Return a leader and broker 2, whose syncs end only in `disk.run_pending`."""
     cluster = Cluster(tmp_path, count)
     leader, follower = await cluster.elect(1), cluster.nodes[2]
-    leader.fetch_version = leader_version
     leader.produce(b"a")
     for broker_id in cluster.ids[1:]:
         cluster.nodes[broker_id].fetch(2)
@@ -69,7 +68,6 @@ async def test_reporting_a_sync_does_not_invalidate_the_fetch_response_in_flight
     [
         pytest.param({"sync_ms": 0}, b"b", id="fast disk"),
         pytest.param({"is_busy": False}, b"b", id="idle disk"),
-        pytest.param({"leader_version": 2}, b"b", id="older leader"),
         pytest.param({}, b"b" * MAX_AHEAD_BYTES, id="large answer"),
     ],
 )
@@ -106,13 +104,13 @@ async def test_a_follower_syncs_again_if_a_sync_leaves_records_unsynced(tmp_path
     assert follower.replica.stored_end_offset == 2
 
 
-async def test_a_follower_stops_fetching_during_syncs_when_its_leader_is_downgraded(tmp_path):
+async def test_a_follower_syncs_before_its_first_fetch_on_a_new_connection(tmp_path):
     leader, follower = await begin(tmp_path)
     leader.produce(b"b")
     follower.fetch()
     assert follower.ask()[0].stored_offsets == (1,)
 
-    follower.fetcher.on_connected(2)
+    follower.fetcher.on_connected()
     assert follower.ask() is None
     follower.disk.run_pending()
     assert follower.ask()[0].stored_offsets == ()
@@ -132,9 +130,9 @@ async def test_a_follower_stops_fetching_while_a_sync_hangs(tmp_path):
     assert follower.ask()[0].partitions[0].fetch_offset == 3
 
 
-@pytest.mark.parametrize("leader_version", [2, 3], ids=["waiting", "fetching ahead"])
-async def test_fetching_during_a_hung_sync_does_not_delay_leaving_the_isr(tmp_path, leader_version):
-    leader, hung = await begin(tmp_path, 3, leader_version=leader_version)
+@pytest.mark.parametrize("is_busy", [False, True], ids=["waiting", "fetching ahead"])
+async def test_fetching_during_a_hung_sync_does_not_delay_leaving_the_isr(tmp_path, is_busy):
+    leader, hung = await begin(tmp_path, 3, is_busy=is_busy)
     cluster = leader.cluster
     progress = ReplicationProgress(
         leader.replicas,

@@ -102,11 +102,10 @@ class History:
     # ---- the follower --------------------------------------------------------------------------
 
     def connect(self):
-        self.version = self.rng.choice([2, 3, 3, 3])
         self.requests, self.responses = deque(), deque()
         self.waiting, self.positions = None, {}
         self.in_flight = 0
-        self.session.on_connected(self.version)
+        self.session.begin()
         self.has_waiting_position.clear()
         self.passed_over.clear()
         self.wake()
@@ -133,7 +132,6 @@ class History:
 
     def check_request(self, request):
         assert len(request.partitions) == len(request.topic_ids) <= self.limit
-        assert self.version >= 3 or not request.stored_offsets
         if request.session_epoch == 0:
             self.has_waiting_position.clear()
             self.passed_over.clear()
@@ -321,7 +319,6 @@ def test_a_follower_starves_no_partition_and_acknowledges_only_stored_records(se
 def begin(count=1):
     """Return a session in which the leader has the first position of each log, and the logs."""
     session = FetchSession(SOURCE["DEFAULT_LIMITS"])
-    session.on_connected(3)
     logs = [Log(number) for number in range(count)]
     for log in logs:
         session.add(log)
