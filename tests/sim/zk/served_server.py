@@ -49,10 +49,8 @@ def up_to(zxid: int, records: Iterable[bytes]) -> Iterator[bytes]:
 class Machine:
     """A disk and the current process."""
 
-    def __init__(self, world: ServedWorld, config: PeerConfig, peer_version: int) -> None:
-        """`peer_version` is the highest supported version of the messages between servers."""
+    def __init__(self, world: ServedWorld, config: PeerConfig) -> None:
         self.world = world
-        self.peer_version = peer_version
         self.config = config
         self.server_id = config.server_id
         self.disk = SimDisk(
@@ -68,14 +66,10 @@ class Machine:
     def upgrade(self) -> bool:
         """Upgrade to the newest version at the next start. Return whether the version changes."""
         is_level_old = self.config.level < LEVEL_LAST
-        are_messages_old = self.peer_version < PEER_VERSION
         if is_level_old:
             self.world.mark("upgrade")
-        if are_messages_old:
-            self.world.mark("newer messages")
-        self.peer_version = PEER_VERSION
         self.config = self.config._replace(level=LEVEL_LAST)
-        return is_level_old or are_messages_old
+        return is_level_old
 
     def boot(self) -> None:
         """Start a process."""
@@ -93,14 +87,13 @@ class Life:
         self.world = machine.world
         self.server_id = machine.server_id
         self.clock = machine.clock
-        self.peer_version = machine.peer_version
         self.is_over = False
         self.is_paused = False
         self.log = RecordingLogger()
         self._inbox: list[Callable[[], None]] = []
         """Events that arrived while the process was paused."""
-        self._known: dict[Link, int] = {}
-        """Open links, and the version of their messages."""
+        self._known: set[Link] = set()
+        """Open links."""
         self._timer_us = 0
         self._rng = random.Random(f"{self.world.seed} life {self.server_id} {machine.life_count}")
         self.driver: EnsembleDriver
@@ -217,8 +210,7 @@ class Life:
             self.leader = self.world.machines[link.peer_address - 1].life
 
         def take() -> None:
-            # The other end's process counts, since its machine may have been upgraded meanwhile.
-            self._known[link] = min(self.peer_version, link.other.endpoint.peer_version)
+            self._known.add(link)
             self.driver.link_opened(link, link.peer_address if dialled else 0)
 
         self.run(take)
@@ -232,12 +224,11 @@ class Life:
         self.run(lambda: self._take_bytes(link, message))
 
     def _take_bytes(self, link: Link, message: bytes) -> None:
-        version = self._known.get(link)
-        if version is None:
+        if link not in self._known:
             return
         position, received = 0, []
         while (frame := frame_at(message, position, MAX_PEER_FRAME_BYTES)) is not None:
-            received.append(decode_message(frame, version))
+            received.append(decode_message(frame, PEER_VERSION))
             position = frame[3]
         assert position == len(message), "the frame is incomplete"
         self.driver.messages_received(link, received)
@@ -247,7 +238,7 @@ class Life:
 
         def take() -> None:
             if link in self._known:
-                del self._known[link]
+                self._known.remove(link)
                 self.driver.link_lost(link)
 
         self.run(take)
@@ -264,22 +255,21 @@ class Life:
 
     def notify(self, server_id: int, notification: Notification) -> None:
         """See Links."""
-        version = min(self.peer_version, self.world.machines[server_id - 1].peer_version)
-        sent = b"".join(encode_message(notification, 0, version))
+        sent = b"".join(encode_message(notification, 0, PEER_VERSION))
         frame = frame_at(sent, 0, MAX_SMALL_FRAME_BYTES)
         assert frame is not None, sent
-        heard, _ = decode_message(frame, version)
+        heard, _ = decode_message(frame, PEER_VERSION)
         self.world.network.send_datagram(self.server_id, server_id, heard)
 
     def send_message(self, link: Link, message: PeerMessage, context: int = 0) -> None:
         """See Links."""
         if link in self._known:
-            link.send(b"".join(encode_message(message, context, self._known[link])))
+            link.send(b"".join(encode_message(message, context, PEER_VERSION)))
 
     def close_link(self, link: Link, reason: str) -> None:
         """See Links."""
         if link in self._known:
-            del self._known[link]
+            self._known.remove(link)
             link.close()
 
     def set_members(self, addresses: Mapping[int, tuple[str, int]]) -> None:

@@ -40,7 +40,6 @@ from zkserver.requests.events import ConnectionLost, Received
 from zkserver.tree.session_tracker import Session
 from zkserver.wire.jute_codec import JuteCodec
 from zkserver.wire.jute_decoder import JuteDecoder
-from zkserver.wire.quorum_messages import PEER_VERSION
 from zkserver.wire.txns import LEVEL_LAST, TxnKind, decode_txn, is_of_the_ensemble, zxid_of
 from zkserver.zab.members import Member, config_data
 from zkserver.zab.peer_config import PeerConfig
@@ -117,7 +116,6 @@ class ServedWorld(HistoryWorld):
         self.reconfigures = rng.choice(self.reconfigure_rates)
         level = rng.choice((0, LEVEL_LAST, LEVEL_LAST))
         """With level 0 the servers start with an older version; each restart can upgrade them."""
-        versions = (0,) if level < LEVEL_LAST else (0, PEER_VERSION, PEER_VERSION)
         spare = self.spares if self.reconfigures else 0
         members = [_member(number, number in voters) for number in sorted(voters | observers)]
         self.initial_members = config_data(members, 0)
@@ -125,7 +123,6 @@ class ServedWorld(HistoryWorld):
             Machine(
                 self,
                 PeerConfig(server_id, voters, observers, level=level, absent_level=min(level, 1)),
-                rng.choice(versions),
             )
             for server_id in range(1, len(members) + spare + 1)
         ]

@@ -2,7 +2,8 @@
 
 `tests/golden/wire.txt` contains every sample message in every version. Run this file as a script to
 add the lines of a new sample or version. It never changes a line, because released encodings are
-permanent. To change a version that no release has, delete its lines first.
+permanent. To change a version that no release has, delete its lines first. Delete those
+of a version between servers once this release refuses it.
 
 `wire-fields.txt` has the names of each version's fields, under the same rule. The bytes of a sample
 can stay the same when two fields of one type change places.
@@ -24,11 +25,13 @@ from tests.unit.protocol.samples import ALL_APIS, PEER_SAMPLES, REQUESTS, RESPON
 from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, encode_message
 from zkserver.wire.quorum_messages import (
     MAX_PROPOSAL_BYTES,
+    OLDEST_PEER_VERSION,
     PEER_MESSAGES,
     PEER_VERSION,
     HandshakeMessage,
 )
 
+PEER_VERSIONS = range(OLDEST_PEER_VERSION, PEER_VERSION + 1)
 ROOT = Path(__file__).resolve().parents[3]
 GOLDEN = ROOT / "tests/golden/wire.txt"
 GOLDEN_FIELDS = ROOT / "tests/golden/wire-fields.txt"
@@ -58,7 +61,7 @@ def all_bytes() -> dict[str, bytes]:
         name = f"{cls.__name__} {PEER_MESSAGES[cls].key} peer {counts[cls]}"
         counts[cls] += 1
         context = 0 if isinstance(message, HandshakeMessage) else 1 << 32
-        for version in range(PEER_VERSION + 1):
+        for version in PEER_VERSIONS:
             found[f"{name} version {version}"] = b"".join(encode_message(message, context, version))
     return found
 
@@ -86,7 +89,7 @@ def all_fields() -> dict[str, str]:
         messages.append((f"{api.name} {api.key} request", api.request, versions))
         messages.append((f"{api.name} {api.key} response", api.response, versions))
     for cls, (key, schema) in PEER_MESSAGES.items():
-        messages.append((f"{cls.__name__} {key} peer", schema, range(PEER_VERSION + 1)))
+        messages.append((f"{cls.__name__} {key} peer", schema, PEER_VERSIONS))
     found = {}
     for title, schema, versions in messages:
         for version in versions:

@@ -134,8 +134,8 @@ class PeerConnections:
     ) -> None:
         """`addresses`: server id -> (host, port), including this server. With `tls`, only TLS
         connections with a certificate of the ensemble's authority are used. `version`: the highest
-        protocol version to use; lower only in tests of upgrades. `max_frame_bytes`: maximum frame
-        size between a leader and a learner."""
+        protocol version to use, which only tests of upgrades change. `max_frame_bytes`: maximum
+        frame size between a leader and a learner."""
         self._loop = loop
         self._server_id = server_id
         self._ensemble_id = ensemble_id

@@ -41,7 +41,6 @@ from duolog_protocol.codec import (
     integer,
     long_list,
     scalar,
-    since,
     string,
     structure,
 )
@@ -60,13 +59,7 @@ from duolog_protocol.zk.zk_messages import MAX_FRAME_BYTES
 from .txns import MAX_TXN_BYTES
 
 PEER_VERSION: Final = 3
-"""Highest version of these messages that this release supports.
-
-0  the first version
-1  Notification: names_members
-2  FollowerInfo: listed_members
-3  FollowerInfo: history; SnapshotBegin: epochs; ForeignHistory
-"""
+"""Highest version of these messages that this release supports."""
 OLDEST_PEER_VERSION: Final = 3
 """Lowest version with which a server may join. Releases since 0.13.0 have it."""
 HANDSHAKE_VERSION: Final = 0
@@ -189,9 +182,8 @@ class Notification(NamedTuple):
     names_members: bool = False
     """Whether the sender's log names the members of the ensemble.
 
-    False if the sender uses the members of its settings, or has a version below 1, which cannot
-    tell. The vote of such a sender for a server outside the ensemble counts only if the receiver's
-    own log names the members.
+    False if the sender uses the members of its settings. The vote of such a sender for a server
+    outside the ensemble counts only if the receiver's own log names the members.
     """
 
 
@@ -226,7 +218,7 @@ class FollowerInfo(NamedTuple):
     listed_members: bytes = b""
     """The members in the learner's settings, as in `/zookeeper/config`; empty if unknown."""
     history: HistoryProof | None = None
-    """None if the learner has no history, or a version below 3."""
+    """None if the learner has no history."""
 
 
 class ForeignHistory(NamedTuple):
@@ -508,10 +500,7 @@ PEER_MESSAGES: Final[dict[type[Any], PeerMessageType]] = {
         ),
         (2002, Schema(PeerWelcome, _SERVER_ID, _VERSION)),
         (2003, Schema(PeerRefusal, INT16, string(MAX_REFUSAL_BYTES))),
-        (
-            2004,
-            Schema(Notification, _one_of(PeerState), _VOTE, _COUNT, since(1, BOOL, False)),
-        ),
+        (2004, Schema(Notification, _one_of(PeerState), _VOTE, _COUNT, BOOL)),
         (
             2005,
             Schema(
@@ -519,8 +508,8 @@ PEER_MESSAGES: Final[dict[type[Any], PeerMessageType]] = {
                 _SERVER_ID,
                 _EPOCH_OR_NONE,
                 integer(0, 255),
-                since(2, data(MAX_LISTED_BYTES), b""),
-                since(3, _HISTORY_PROOF, None),
+                data(MAX_LISTED_BYTES),
+                _HISTORY_PROOF,
             ),
         ),
         (2006, Schema(LeaderInfo, _EPOCH)),
@@ -554,7 +543,7 @@ PEER_MESSAGES: Final[dict[type[Any], PeerMessageType]] = {
         ),
         (2019, Schema(SessionsHeard, array(INT64, MAX_SESSIONS_HEARD))),
         (2020, Schema(SessionTaken, INT64)),
-        (2021, Schema(SnapshotBegin, ZXID, since(3, array(_EPOCH_START, MAX_EPOCH_STARTS), ()))),
+        (2021, Schema(SnapshotBegin, ZXID, array(_EPOCH_START, MAX_EPOCH_STARTS))),
         (2022, Schema(SnapshotChunk, data(MAX_CHUNK_BYTES))),
         (2023, Schema(SnapshotEnd, ZXID, _COUNT, integer(0, (1 << 32) - 1))),
         (2024, Schema(ChunkStored)),

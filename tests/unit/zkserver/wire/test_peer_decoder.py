@@ -16,6 +16,7 @@ from duolog_protocol.types import (
     MAX_CHUNK_BYTES,
 )
 from tests.unit.protocol.samples import PEER_SAMPLES
+from tests.unit.zkserver.wire.next_version import NEXT_VERSION, postpone_last_field
 from zkserver.wire.peer_decoder import PeerDecoder, PeerStage
 from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, encode_message
 from zkserver.wire.quorum_messages import (
@@ -88,11 +89,12 @@ def test_messages_may_follow_a_welcome_at_once() -> None:
     assert (decoder.stage, decoder.pending_bytes) == (PeerStage.OPEN, 0)
 
 
-def test_the_welcome_determines_the_version_of_later_messages() -> None:
+def test_the_welcome_determines_the_version_of_later_messages(monkeypatch) -> None:
     notification = Notification(PeerState.LOOKING, Vote(1, 2, 3), 4, names_members=True)
-    for version in range(PEER_VERSION + 1):
+    postpone_last_field(monkeypatch, Notification, False)
+    for version, names_members in (PEER_VERSION, False), (NEXT_VERSION, True):
         encoded = b"".join(encode_message(notification, 0, version))
-        expected = notification if version else notification._replace(names_members=False)
+        expected = notification._replace(names_members=names_members)
         decoder = PeerDecoder(ELECTION)
         welcome = PeerWelcome(1, version)
         assert messages_of(decoder.feed(sent(welcome) + encoded)) == [welcome, expected]

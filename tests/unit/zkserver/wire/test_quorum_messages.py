@@ -34,6 +34,7 @@ from zkserver.wire.quorum_messages import (
     MAX_PROPOSAL_BYTES,
     MAX_PROPOSAL_RECORDS,
     MAX_REFUSAL_BYTES,
+    OLDEST_PEER_VERSION,
     PEER_MESSAGES,
     PEER_MESSAGES_BY_KEY,
     PEER_VERSION,
@@ -106,7 +107,7 @@ def test_every_message_round_trips(message: PeerMessage, context: int) -> None:
 
 @pytest.mark.parametrize("message", PEER_SAMPLES, ids=lambda each: type(each).__name__)
 def test_every_message_can_be_encoded_in_every_version(message: PeerMessage) -> None:
-    for version in range(PEER_VERSION + 1):
+    for version in range(OLDEST_PEER_VERSION, PEER_VERSION + 1):
         decoded, _ = decode(frame_of(encode(message, 0, version)), version)
         schema = PEER_MESSAGES[type(message)].schema
         count = schema.count(version)
@@ -114,16 +115,6 @@ def test_every_message_can_be_encoded_in_every_version(message: PeerMessage) -> 
         assert decoded[count:] == tuple(field.default for field in schema.fields[count:])
         if isinstance(message, HandshakeMessage):
             assert count == len(message), "messages before the choice of a version never change"
-
-
-def test_a_notification_in_version_0_omits_names_members() -> None:
-    notification = Notification(PeerState.LOOKING, Vote(1, 2, 3), 4, names_members=True)
-    first = frame_of(encode(notification, 0, 0))
-    assert decode(first, 0)[0] == notification._replace(names_members=False)
-    with pytest.raises(DecodeError, match="version 1 has 4 fields, got 3"):
-        decode(first, 1)
-    with pytest.raises(DecodeError, match="version 0 has 3 fields, got 4"):
-        decode(frame_of(encode(notification, 0, 1)), 0)
 
 
 def test_every_message_has_a_sample_a_key_and_a_sender() -> None:
@@ -239,11 +230,11 @@ LIMITS: list[tuple[str, tuple[Any, ...], tuple[Any, ...]]] = [
 def test_fields_are_accepted_up_to_their_limit(
     name: str, legal: tuple[Any, ...], illegal: tuple[Any, ...]
 ) -> None:
-    version = 1 if name == "FollowerInfo" else PEER_VERSION  # version 2 adds an attachment
-    decoded, _ = decode(raw(0, key_of(name), 0, *legal), version)
+    rest = (0, None) if name == "FollowerInfo" else ()  # no listed members, and no history
+    decoded, _ = decode(raw(0, key_of(name), 0, *legal, *rest))
     assert decoded == type(decoded)(*legal)
     with pytest.raises(DecodeError):
-        decode(raw(0, key_of(name), 0, *illegal), version)
+        decode(raw(0, key_of(name), 0, *illegal, *rest))
 
 
 @pytest.mark.parametrize("name", [cls.__name__ for cls in PEER_MESSAGES])

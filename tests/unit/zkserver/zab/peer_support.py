@@ -366,8 +366,6 @@ class Ensemble:
         self.links: list[Link] = []
         self.gossiped: list[tuple[int, int, Notification]] = []
         self.cuts: set[frozenset[int]] = set()
-        self.older: set[int] = set()
-        """Servers that use version 0 of the protocol."""
         self.delivered: list[bytes] = []
         """The longest sequence of committed records on any server."""
         self.members: dict[bytes, Membership] = {}
@@ -407,9 +405,7 @@ class Ensemble:
             gossiped, self.gossiped = self.gossiped, []
             if not gossiped:
                 return
-            for sender_id, receiver_id, said in gossiped:
-                is_older = not self.older.isdisjoint((sender_id, receiver_id))
-                notification = said._replace(names_members=False) if is_older else said
+            for sender_id, receiver_id, notification in gossiped:
                 if self[receiver_id].alive and frozenset((sender_id, receiver_id)) not in self.cuts:
                     self[receiver_id].step(NotificationReceived(sender_id, notification))
         raise AssertionError("the servers never stop sending notifications")

@@ -115,27 +115,6 @@ def test_leader_is_elected_whichever_reconfigurations_each_server_has_logged(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("twenty", range(10))
-@pytest.mark.sweep
-def test_first_reconfig_ends_with_a_leader_once_all_servers_run_the_new_protocol(
-    twenty: int,
-) -> None:
-    """A server with protocol version 0 cannot report that its log lists the members. Until all are
-    upgraded, the first change of the members may have to wait, but no record is lost."""
-    for seed in range(20 * twenty, 20 * twenty + 20):
-        history, rng = History(seed, LATE_LOG), random.Random(f"{seed} older")
-        ensemble = history.ensemble()
-        ensemble.older = {each for each in IDS if rng.random() < 0.5}
-        trouble(ensemble, history.rng)
-        ensemble.advance(rng.choice((0, 2_000, 10_000)))
-        for each in sorted(ensemble.older):
-            ensemble[each].kill()
-            ensemble.older.discard(each)
-            ensemble[each].start()
-            ensemble.advance(rng.choice((0, 700)))
-        wait_for_leader(ensemble, (seed, history.voters, history.lengths))
-
-
 def wait_for_leader(ensemble: Ensemble, what: object) -> None:
     """Advance the clock until there is a leader; fail after `LIMIT_MS`."""
     end_ms = ensemble.now_ms + LIMIT_MS
