@@ -7,8 +7,6 @@ Without a NAME, all benchmarks run. The common options are --pairs, --scratch an
 original systems (README.md). A script lists all its options: `python -m bench.zk.scale --help`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 python -m bench.chart
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from html import escape

@@ -9,8 +9,6 @@ The cost is that of pytest's setup and teardown of `duolog_cluster`, without and
 median of the tests of a run, except the first.
 """
 
-from __future__ import annotations
-
 import re
 import statistics
 import subprocess

@@ -5,8 +5,6 @@
 Each table follows its line `<!-- generated: NAME -->`. All other text stays as it is.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -9,8 +9,6 @@ result. A script that fails, or whose JVM does not become steady, stores nothing
 run. The exit status is 0 if the page was written, and 2 if not.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Chooses the rows of the stored results that README.md shows, and formats its tables."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Callable, Iterator

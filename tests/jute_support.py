@@ -14,8 +14,6 @@ Decoding is strict. Bytes after the last field are returned to the caller, which
 Sources: `zookeeper.jute` and `BinaryInputArchive` of Apache ZooKeeper.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import struct

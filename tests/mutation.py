@@ -7,8 +7,6 @@ session, which takes a tenth of the time of a new process. A mutant that passes 
 module needs a test, or a reason in `EQUIVALENT`.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import os

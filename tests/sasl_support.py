@@ -1,7 +1,5 @@
 """A DIGEST-MD5 client written from RFC 2831. Tests can replace every field of its response."""
 
-from __future__ import annotations
-
 import re
 from hashlib import md5
 

@@ -1,7 +1,5 @@
 """Rules for the source that a program can check: layers, forbidden calls, file length, links."""
 
-from __future__ import annotations
-
 import ast
 import gc
 import re

@@ -6,8 +6,6 @@ A JOB is a name or a pattern, such as 'produce*'. The CPU time is that of the to
 together. Needs kcat and jq.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

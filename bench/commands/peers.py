@@ -5,8 +5,6 @@
 Each imports only what it needs, because its start-up is part of its time.
 """
 
-from __future__ import annotations
-
 import sys
 
 TYPE_CHECKING = False

@@ -1,7 +1,5 @@
 """The servers and the data of the jobs, and the measurement of one job."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -4,8 +4,6 @@ The speed of a virtual machine can change by half within two minutes, and waking
 5 µs on one machine and 500 µs on another.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import statistics

@@ -1,7 +1,5 @@
 """Compiles the benchmarks' C programs into bench/build when they are needed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

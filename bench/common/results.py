@@ -1,7 +1,5 @@
 """The scripts whose results are published, and their files in bench/published."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -4,8 +4,6 @@ Both systems are measured alternately (A B B A A B ...), and the result is the m
 of these pairs. Figures from different runs are never compared.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

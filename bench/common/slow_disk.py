@@ -3,8 +3,6 @@
 python -m bench.common.slow_disk 3 make cluster-chaos    run any command with 3 ms syncs
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -8,8 +8,6 @@ Apache Kafka runs first with its defaults, and then with a sync before each ackn
 load should be slower than on that second Kafka. Other scripts take one such disk with `--disk`.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -12,8 +12,6 @@ clients need to leave a suspended broker depends on their request timeout.
 There is no comparison with Apache Kafka, which waits for a session timeout of 9 s in all cases.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -4,8 +4,6 @@ Each is a context manager that yields a `Step`. A producer's step sends a record
 acknowledgement. A member's step receives the next record and commits its offset.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import threading

@@ -6,8 +6,6 @@ Its rate is the limit for any broker in this interpreter: it only reads, looks u
 `shapes` measures it beside the shapes with small requests.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A figure exists only if every record was acknowledged, and arrived where the loa
 `single`, `producers` and `transactions` also read their records back, after the last run.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import math

@@ -7,8 +7,6 @@ copies the partition, that one restarts after SIGKILL, and both compact it. The 
 times of all brokers, so they include a JVM's start. The first round is a warm-up.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -11,8 +11,6 @@ No leader may move, no ISR shrink, no group rebalance and no request fail. Throu
 above 80 % of the peak, and the light producer's p99 latency below 1 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import selectors

@@ -11,8 +11,6 @@ Apache Kafka first runs the same load for 90 s. A restart leaves its JVM cold ag
 as it does in production.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -6,8 +6,6 @@ The jobs are those of `python_jobs`, on uvloop, with `durability=replicated`. On
 records and iteration must reach three times the rates of aiokafka.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

@@ -3,8 +3,6 @@
 All producers are idempotent. Each record is read back and compared, and so is the last commit.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Produce requests of version 7 with one batch, for generators that need no client library."""
 
-from __future__ import annotations
-
 import struct
 
 

@@ -3,8 +3,6 @@
 Every record is counted: a figure exists only if all records were delivered or consumed.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import time

@@ -14,8 +14,6 @@ Apache Kafka acknowledges records before their fsync, so the claims refer to
 `durability=replicated`; results for `fsync` are also in the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

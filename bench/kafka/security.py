@@ -1,7 +1,5 @@
 """Starts kbroker and Apache Kafka with SASL_SSL and 1,000 ACLs, for `shapes`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final

@@ -13,8 +13,6 @@ kbroker with `limit`, a broker that only answers. With `--equal-durability`, bot
 write before their response; the shapes `*_synced*` do so without that option.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

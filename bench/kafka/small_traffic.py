@@ -7,8 +7,6 @@ A producer that sends slowly leaves one record in each batch. The CPU time is th
 from the first record to the last. Every value is checked, and both consumers verify checksums.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -12,8 +12,6 @@ The table has the longest wait of each. A broker that starts refuses requests un
 its logs; there, the wait ends with the refusal.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import mmap

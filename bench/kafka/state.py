@@ -8,8 +8,6 @@ have their defaults. Quix Streams keeps its state in RocksDB and commits every 5
 `Processor` keeps it in memory and commits every 100 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

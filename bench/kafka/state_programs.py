@@ -6,8 +6,6 @@ A count is timed from its first record to its last commit. A restore is timed fr
 start, after the imports, to the handler's last call, which must see the earlier count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -4,8 +4,6 @@ A record's value is the time at which it was sent, in ns of the monotonic clock.
 the process prints `record SENT ANSWERED OUTCOME`. It flushes and exits when it gets any input.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -8,8 +8,6 @@ difference of the medians, divided by that delay, so it hardly depends on the ma
 overlaps a sync is subtracted too, so a busy machine needs a longer delay.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """Three brokers of duolog or Apache Kafka behind one interface, and a group that watches them."""
 
-from __future__ import annotations
-
 import argparse
 import threading
 from collections.abc import Iterator, Sequence

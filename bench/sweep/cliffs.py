@@ -7,8 +7,6 @@ The peers are confluent-kafka and kazoo, on the same kbroker and zkserver. The b
 and a third at 1,000.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import statistics

@@ -3,8 +3,6 @@
 python -m bench.sweep.delay PORT TARGET_PORT ROUND_TRIP_MS
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

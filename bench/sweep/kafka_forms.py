@@ -4,8 +4,6 @@ All records have keys, and all producers are idempotent. The offsets of the brok
 number of sent records, and a consumer checks the size of each value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Draws the sweep as a grid: one row for each load, and one column for each form of the client."""
 
-from __future__ import annotations
-
 from html import escape
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The loads of the sweep. Each differs from the usual one in one quantity."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reads, writes and lists of children with both forms of `ZkClient`, and with kazoo."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Build and run `zkload_native`, the load generator written in C."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -12,8 +12,6 @@ suspension, as medians. No acknowledged write may be lost.
 core. The leader must not change.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -16,8 +16,6 @@ writes a u32; 0xffffffff means none. `hello` is sent on every connection, `setup
 on the first. A znode has the data `before` when it is created, and `after` once it was set.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from enum import IntEnum

@@ -10,8 +10,6 @@ that 10,000 sessions watch reaches all of them in at most the time of Apache Zoo
 reply is checked.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

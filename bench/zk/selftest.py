@@ -7,8 +7,6 @@ has one fault, which affects a small part of its replies. A generator that does 
 fault could report the speed of a broken server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import sys

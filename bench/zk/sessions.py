@@ -3,8 +3,6 @@
 They use ZooKeeper's protocol, and check every reply. All raise GeneratorError.
 """
 
-from __future__ import annotations
-
 import resource
 import select
 import time

@@ -11,8 +11,6 @@ The same generator loads both servers and checks every reply. Both servers sync 
 its reply. The rates of both in their first seconds are also in the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

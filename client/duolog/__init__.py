@@ -8,8 +8,6 @@ names is first used, so a program that uses only `ZkClient` does not load the Ka
 PYTEST_DONT_REWRITE: a program may import this package before pytest starts.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

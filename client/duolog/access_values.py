@@ -4,8 +4,6 @@ Operations and resource types are strings with Kafka's names, such as "DESCRIBE_
 spelling "DescribeConfigs" means the same.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 DEFAULT_ENTITY: Final = "<default>"

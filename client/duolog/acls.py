@@ -5,8 +5,6 @@ The digest is that of ZooKeeper's `DigestAuthenticationProvider`: base64 of the 
 as the password.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Final

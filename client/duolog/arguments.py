@@ -5,8 +5,6 @@ iterates over the characters of a string and over the fields of a `TopicPartitio
 topic name would otherwise act on each letter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from operator import index

@@ -1,7 +1,5 @@
 """Exponential backoff (KIP-580): the delay doubles up to a maximum, with a jitter of 20 %."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

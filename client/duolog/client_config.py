@@ -3,8 +3,6 @@
 Errors never show a line of the file, because it may contain a password.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

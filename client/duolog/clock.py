@@ -3,8 +3,6 @@
 The two are never compared with each other. Simulations pass in their own clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

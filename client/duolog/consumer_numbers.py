@@ -1,7 +1,5 @@
 """The fields of `ConsumerMetrics` that are items of its tuple."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from duolog_protocol.types import TopicPartition

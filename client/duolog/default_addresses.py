@@ -1,7 +1,5 @@
 """The addresses of a client that is given none: those of the environment, or the local ones."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

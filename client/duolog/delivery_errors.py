@@ -4,8 +4,6 @@ Errors of the wire protocol are in `duolog_protocol.errors`. The attribute `defi
 False if the broker may have stored the record despite the error.
 """
 
-from __future__ import annotations
-
 import copy
 
 from duolog_protocol.error_codes import KafkaErrorCode

@@ -4,8 +4,6 @@
 These threads accept work until the process ends. The exit waits for them for a limited time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import inspect

@@ -4,8 +4,6 @@ A child shares the sockets, the producer ids and the sessions of its parent. Bro
 records as duplicates, and its `close` would end the parent's session.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final, Protocol
 from weakref import WeakSet

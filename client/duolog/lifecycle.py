@@ -7,8 +7,6 @@ A stopped client never starts again, because an old loop over its records would 
 second life and skip the records in between.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from duolog_protocol.errors import ConnectionClosedError

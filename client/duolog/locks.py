@@ -1,7 +1,5 @@
 """Holds a lock in a thread of the program, where a signal's exception can come at any call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

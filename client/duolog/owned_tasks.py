@@ -1,7 +1,5 @@
 """The background tasks of a client object, which all end when the object is stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager

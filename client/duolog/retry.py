@@ -4,8 +4,6 @@ The flags of the error classes decide what is retriable. The arguments have the 
 have in kazoo's `KazooRetry`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Calls a program's serializers and deserializers, with the topic and the headers if they ask."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutinefunction
 from types import CoroutineType

@@ -3,8 +3,6 @@
 An example is a Kafka client that was given the port of a ZooKeeper server.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.errors import Error, FrameTooLargeError

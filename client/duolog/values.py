@@ -1,7 +1,5 @@
 """Arguments and results of the public calls, with aiokafka's names and fields."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 

@@ -9,8 +9,6 @@ a slow stream of orders until Ctrl-C, and the console has buttons that kill and 
 Exit status: 0 on success; 1 if a record was lost, duplicated, or reordered.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

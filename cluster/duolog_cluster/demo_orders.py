@@ -4,8 +4,6 @@ A visitor may kill every server, delete the topic or write anything to it. Each 
 over after any error of its client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 The package `duolog` declares these libraries as its pip extras `registry` and `console`.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Chooses free ports for servers that must know their ports before they start."""
 
-from __future__ import annotations
-
 import random
 import socket
 from collections.abc import Collection

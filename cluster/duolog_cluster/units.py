@@ -1,7 +1,5 @@
 """Parses the durations and sizes that users write, such as 7d and 5MB."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ It contains the arguments of the HTTP request, and the client connections throug
 logged-in user reaches the cluster.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field

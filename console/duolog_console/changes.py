@@ -5,8 +5,6 @@ plans again, and applies the plan if the request's `fingerprint` covers it. Othe
 409 if a target has changed, or 428 with the plan if the user has not seen all of it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from aiohttp import web

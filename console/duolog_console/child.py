@@ -3,8 +3,6 @@
 The child process limits the CPU time of each job. The module `jobs` implements the jobs.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

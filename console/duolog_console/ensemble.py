@@ -1,7 +1,5 @@
 """Reads the states of the zkservers for the overview and the timeline."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -7,8 +7,6 @@ The web page therefore first asks for a one-time ticket, and puts the ticket int
 download. The page also uses the ticket to ask for the progress of the export.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import contextlib

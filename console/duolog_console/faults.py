@@ -1,7 +1,5 @@
 """The console's API that kills, pauses, resumes and restarts servers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Notices when the console's own event loop was blocked, so that a timeout proves nothing."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

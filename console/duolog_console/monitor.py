@@ -7,8 +7,6 @@ brokers stays constant. The exception is the list of brokers. The module always 
 because a change in that list is the first sign of a failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

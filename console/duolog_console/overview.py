@@ -3,8 +3,6 @@
 It is computed from the state of the cluster that the module `monitor` has polled.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import Final

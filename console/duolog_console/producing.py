@@ -4,8 +4,6 @@ The user can start from an existing record. Whatever the user does not edit in t
 the key, is then sent with exactly the bytes of that record.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections import Counter, defaultdict

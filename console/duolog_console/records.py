@@ -1,7 +1,5 @@
 """The console's API that lists the records of a topic, and returns one record."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

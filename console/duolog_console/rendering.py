@@ -1,7 +1,5 @@
 """Prepares the text of keys, values and znodes for a page, and converts a form's text to bytes."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

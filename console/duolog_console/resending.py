@@ -4,8 +4,6 @@ Each step has its own plan. The page first asks for all of these plans, to count
 collect the warnings in one fingerprint. A step stores receipts, so repeating it is harmless.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from aiohttp import web

@@ -4,8 +4,6 @@ The console reads the schemas from the registry's Kafka topic. It does so at mos
 request that it serves.
 """
 
-from __future__ import annotations
-
 from duolog.admin.batches import Brokers
 from duolog_registry.rest import Api
 from duolog_registry.schemas import Json, resolve

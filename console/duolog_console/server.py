@@ -1,7 +1,5 @@
 """The console's HTTP server. It serves the static files, and under `/api` the API for the pages."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The console's API that compares and changes schemas. Pages read them with the registry's API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

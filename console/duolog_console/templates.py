@@ -4,8 +4,6 @@ In a recursive type, the recursion ends with null or an empty list. This runs in
 process.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -7,8 +7,6 @@ A server "went down" only if its port refuses connections. One that is silent, o
 metadata, may well be running.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from enum import Enum

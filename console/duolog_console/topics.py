@@ -1,7 +1,5 @@
 """The console's API for topics and their settings."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Container
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The console's API for users and ACLs."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote

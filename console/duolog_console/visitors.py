@@ -4,8 +4,6 @@ This is the user's login sessions in browsers, the object that polls the state o
 that user (see the module `monitor`), and the user's ZooKeeper sessions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -5,7 +5,7 @@ positions that MirrorMaker stores in the target, and looks for a record after ea
 source. It changes nothing. It needs `pip install confluent-kafka`.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # this program also runs on an older Python
 
 import argparse
 import json

@@ -1,7 +1,5 @@
 """Writes the page of the project's checks from their table."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

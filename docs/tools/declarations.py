@@ -3,8 +3,6 @@
 `inspect` shows them differently in each version of Python, and lacks the docstrings of attributes.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

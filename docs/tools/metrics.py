@@ -3,8 +3,6 @@
 A row has labels only while it has samples, so the cluster gets a topic and groups first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterable

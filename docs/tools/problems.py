@@ -1,7 +1,5 @@
 """Writes the tables of docs/reference/problems.md from the declared kinds of problems."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

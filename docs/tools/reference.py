@@ -3,8 +3,6 @@
 It also writes the pages of Apache's test suites from their stored results.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The pages of the daemons' settings, from the fields of their settings classes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final

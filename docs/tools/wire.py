@@ -1,7 +1,5 @@
 """The fields and codes in protocol/WIRE.md, from the schemas, enums and their docstrings."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable
 from enum import IntEnum

@@ -5,8 +5,6 @@ runs work in other threads and gets random numbers. All other modules receive th
 arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ The code that serves a request only increments integers, which is cheap. The mod
 `kbroker.server.metrics.values` derives the metrics from these integers when they are scraped.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from time import perf_counter_ns
 from typing import Any, Final

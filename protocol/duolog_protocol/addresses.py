@@ -1,7 +1,5 @@
 """Parses and formats the addresses of servers and of their peers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

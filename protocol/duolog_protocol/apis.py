@@ -14,8 +14,6 @@ value that the server puts into every response and event. zkserver sends the las
 processed. kbroker sends the time in ms for which it has throttled the client.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .codec import INT16, INT32, Piece, array, array_header, string, structure

@@ -4,8 +4,6 @@
 without a copy. Source: RFC 3720 appendix B.4, Kafka `Crc32C`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from fastcrc import crc32

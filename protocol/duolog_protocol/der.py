@@ -6,8 +6,6 @@ attributes of a store's certificates.
 Source: X.690, sections 8.1 and 10.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .errors import DecodeError

@@ -4,8 +4,6 @@ An `int` has up to 64 bits, a `str` up to 32 KiB, and a `tuple` is a list. A fie
 limits with `Annotated`: a `FieldType` limits a simple value, and a `ListLimit` limits a list.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Union, cast, get_args, get_origin, get_type_hints

@@ -9,8 +9,6 @@ Source: X.501, X.690 (DER), RFC 2253; ZooKeeper `X509AuthenticationProvider`; th
 17 in edge cases, which the tests list.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

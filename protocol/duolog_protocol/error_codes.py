@@ -4,8 +4,6 @@ Each system has its own enum, because their numbers overlap: both use -1. The co
 are below -1000.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -24,8 +24,6 @@ The idea of definite errors is from the test tool Maelstrom. The other two flags
 which calls them `retriable` and `invalid_metadata`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -15,8 +15,6 @@ the buffer is the immutable `bytes` of one read from the socket. A large frame h
 refused before the rest of the frame arrives.
 """
 
-from __future__ import annotations
-
 from .native.framing import PREFIX, frame_at, split_frames
 from .stream_decoder import LENGTH_BYTES, StreamDecoder
 

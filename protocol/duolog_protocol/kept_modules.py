@@ -6,8 +6,6 @@ objects of that import too. The next import therefore gets the same modules agai
 longer fit the program, duolog is imported anew, from its sources.
 """
 
-from __future__ import annotations
-
 import sys
 import typing
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ is a valid first frame of Kafka's or ZooKeeper's protocol, which also carries th
 connection in bytes that Apache's servers ignore.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -5,8 +5,6 @@ docstring is its meaning, which `make reference` copies to docs/reference/proble
 """
 
 # ruff: noqa: PIE796  (rows compare by identity)
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -5,8 +5,6 @@ raises every other code to the program. Source: the subclasses of `RetriableExce
 `InvalidMetadataException` in Kafka's `Errors`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .error_codes import KafkaErrorCode as Code

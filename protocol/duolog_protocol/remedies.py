@@ -5,8 +5,6 @@ configuration file they edit. So it puts `str(remedy)` into its error, response 
 the code that prints the message passes it to `render` with a `Context`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

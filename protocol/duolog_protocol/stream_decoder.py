@@ -9,8 +9,6 @@ that the frame declares. A subclass must refuse a frame over `max_frame_bytes` b
 class buffer the first part of that frame.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 from .errors import FrameTooLargeError, RemoteProtocolError

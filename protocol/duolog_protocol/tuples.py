@@ -6,8 +6,7 @@ with the same number of fields share the parts of one `collections.namedtuple`. 
 not supported.
 """
 
-from __future__ import annotations
-
+from annotationlib import Format, get_annotations
 from collections import namedtuple
 from functools import cache
 from types import FunctionType
@@ -39,7 +38,7 @@ class _Factory(type):
             return super().__new__(cls, name, bases, body)
         shared = {"__slots__": (), "__repr__": _repr, "__replace__": _replace, "_replace": _replace}
         made: Any = type(name, (tuple,), shared | body)
-        fields = tuple(made.__annotations__)
+        fields = tuple(get_annotations(made, format=Format.FORWARDREF))
         defaults = {each: body[each] for each in fields if each in body}
         if len(bases) > 1 or fields[len(fields) - len(defaults) :] != tuple(defaults):
             raise TypeError(
@@ -49,7 +48,8 @@ class _Factory(type):
         model = template["__new__"].__func__
         code = model.__code__.replace(co_varnames=("_cls", *fields))
         new = FunctionType(code, model.__globals__, "__new__", tuple(defaults.values()) or None)
-        new.__qualname__, new.__annotations__ = f"{name}.__new__", made.__annotations__
+        new.__qualname__ = f"{name}.__new__"
+        new.__annotate__ = made.__annotate__
         made.__new__ = staticmethod(new)
         made._fields, made._field_defaults = fields, defaults
         made.__match_args__ = fields  # type: ignore[misc]

@@ -5,8 +5,6 @@ and the functions that compute with them. Source: ZooKeeper `zookeeper.jute`, Ka
 `TopicPartition`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, IntFlag
 from typing import Final, NewType
 

@@ -4,8 +4,6 @@ Each function returns the records to append to the registry's topic `_schemas`, 
 response. A function changes no state itself. It raises RegistryError to refuse the request.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .errors import Code, RegistryError

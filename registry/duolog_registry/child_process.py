@@ -4,8 +4,6 @@ Even a small schema, record or filter from a user can take exponential time to p
 could not be stopped in that case, but a process can.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

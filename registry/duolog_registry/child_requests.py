@@ -1,7 +1,5 @@
 """The child's side of a `ChildProcess`: requests arrive on stdin, and answers leave on stdout."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any, Final, NoReturn

@@ -1,7 +1,5 @@
 """The errors of the registry, with the codes of Confluent's REST API."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from duolog_protocol.errors import Error

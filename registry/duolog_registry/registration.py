@@ -3,8 +3,6 @@
 These requests look up a schema, check its compatibility, or register it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """An HTTP client of a schema registry, which the `duolog` command uses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

@@ -1,7 +1,5 @@
 """A schema together with the schemas that it refers to, and the limits of their size."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable

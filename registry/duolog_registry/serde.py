@@ -8,8 +8,6 @@ A Protobuf schema can define several message types. For Protobuf, the id or GUID
 followed by *message indexes*, which select one of these types.
 """
 
-from __future__ import annotations
-
 import math
 import uuid
 from collections.abc import Iterable, Sequence

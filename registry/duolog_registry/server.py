@@ -3,8 +3,6 @@
 If the brokers require SASL, each HTTP request must carry its user's credentials for the brokers.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 from collections.abc import AsyncIterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 The registry builds this state by replaying the records of the topic `_schemas`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import uuid

@@ -7,8 +7,6 @@ sequence number, so the broker stores only the first. The process whose batch wa
 reads the stored one, and computes its change again from the new state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

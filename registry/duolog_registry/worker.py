@@ -1,7 +1,5 @@
 """Calls the Avro, JSON Schema and Protobuf code in a child process with limited CPU time."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .child_process import ChildProcess

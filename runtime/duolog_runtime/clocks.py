@@ -8,8 +8,6 @@ server in a container would: it reads the time through `clock_gettime_ns`, which
 patch, or through the C library, which time-machine does not patch.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Sums up the log events about single partitions, of which one operation can cause thousands."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -12,8 +12,6 @@ start. structlog is imported earlier if a warning or an error is logged, or if m
 events are stored.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import MutableMapping
 from datetime import UTC, datetime

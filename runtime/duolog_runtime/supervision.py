@@ -5,8 +5,6 @@ that has no task group at hand therefore starts its tasks with `spawn`. The part
 itself, and a task catches the ordinary errors of its work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 The checks of `broker_history` must find each of them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

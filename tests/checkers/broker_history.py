@@ -12,8 +12,6 @@ pure functions: they return a line for each violation.
     topics      Deleted topics do not exist, created ones do, and a new topic is empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

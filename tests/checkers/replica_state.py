@@ -4,8 +4,6 @@ Replicas compact at different times, so their batches differ. Their states must 
 derives the state from the transaction markers alone, and uses no code of the broker.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from duolog_protocol.batches.batch_headers import iter_headers

@@ -6,8 +6,6 @@ Limit        no delivery count exceeds the limit
 NoDirtyRead  every delivered record was queued, and not aborted
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -4,8 +4,6 @@ The checker must find each of them. A fault changes one detail at a random place
 effect. `NoPlace` means that the history has no such place.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable

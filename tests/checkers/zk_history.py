@@ -18,8 +18,6 @@ order. It checks:
 All violations are returned, each with the operations that it concerns.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable

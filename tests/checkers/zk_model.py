@@ -8,8 +8,6 @@ Sources: ZooKeeper `PrepRequestProcessor` (order of the checks) and `DataTree.pr
 order of events).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ contain the order of transactions in the server's log. Operations have the names
 ZooKeeper's protocol, whatever protocol was used. A file has one JSON value per line.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Iterator

@@ -10,8 +10,6 @@ transaction in the order of zxids. `compare` compares them with the received one
 Source: ZooKeeper Programmer's Guide, "What ZooKeeper Guarantees about Watches".
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, deque
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ The check needs Linux, root, a Docker engine, and the programs in `PROGRAMS`. It
 control plane of its own, and never uses your kubeconfig.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -8,8 +8,6 @@ It then runs single servers with volumes at the paths of other images, also as a
 a tmpfs. An argument names the image of an earlier release, whose data must survive the upgrade.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

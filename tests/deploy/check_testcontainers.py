@@ -8,8 +8,6 @@ An engine that cannot pull needs `TESTCONTAINERS_RYUK_DISABLED=true`,
 `TESTCONTAINERS_CHECKS_DISABLE=true` and `TESTCONTAINERS_HOST_OVERRIDE=localhost`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

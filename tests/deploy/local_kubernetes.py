@@ -4,8 +4,6 @@ etcd, the API server, the controllers and the scheduler are the real programs, o
 replaces the kubelets: it runs each pod as a Docker container, probes it, and reports its state.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

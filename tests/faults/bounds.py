@@ -6,8 +6,6 @@ The brokers get the chart's 512 MiB as their address space. The zkservers get it
 which only root can mount.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

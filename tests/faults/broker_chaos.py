@@ -7,8 +7,6 @@ history of the round is checked (`broker_history`). At the end all records are r
 faults are planted in the histories to prove that the checks find them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ consist of aiokafka's consumers. All clients work in one event loop, so the orde
 record requests and responses is the real one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Older copies of a broker's directory, and flipped bits in its segments."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

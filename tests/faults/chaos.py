@@ -20,8 +20,6 @@ After a failure the seed is printed. It determines the random times, but not the
 processes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

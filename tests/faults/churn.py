@@ -6,8 +6,6 @@ Every name is used once. A broker must keep the offsets of a group, a transactio
 of a producer for days, so the script shortens these timeouts to a minute. Other growth is a leak.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

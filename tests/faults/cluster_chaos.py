@@ -26,8 +26,6 @@ directories, full disks and flipped bits. Full disks need root. The round fails 
 A killed process loses nothing that is in the page cache. The simulator tests power failures.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -1,7 +1,5 @@
 """Clients that use a cluster during faults at a limited rate, for `broker_history`."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

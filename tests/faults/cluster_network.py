@@ -5,8 +5,6 @@ owns a connection. This proxy listens only while its server runs, because broker
 broker by a refused connection. Clients use another listener, without a proxy.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from functools import partial

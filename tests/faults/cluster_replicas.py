@@ -1,7 +1,5 @@
 """Compare the files of the replicas of a partition."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import zip_longest
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Three processes of `duolog server`: each fault affects a broker and its zkserver together."""
 
-from __future__ import annotations
-
 from tests.harness.clusters import BrokerCluster, Kbroker
 from tests.harness.ensembles import ENSEMBLE_ID, zkserver_members
 from tests.harness.servers import Server

@@ -4,8 +4,6 @@ Look-ups could not replace this. The next commit hides a lost one, and as in Kaf
 coordinator answers with old offsets until its session expires.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -6,8 +6,6 @@ Two instances run with the default settings. After each kill, a replacement star
 survivor has advanced all partitions again, and the longest such wait is printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

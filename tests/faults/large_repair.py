@@ -3,8 +3,6 @@
 python -m tests.faults.large_repair [MEGABYTES]
 """
 
-from __future__ import annotations
-
 import asyncio
 import filecmp
 import os

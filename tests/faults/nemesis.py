@@ -16,8 +16,6 @@ Every second fault affects the leader, or the controller of brokers. Faults over
 all of them end. One seed determines the faults, but not their exact timing.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

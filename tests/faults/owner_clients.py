@@ -4,8 +4,6 @@ No partition may have two owners. The timeouts exceed all faults, so the group r
 that still runs, and every overlap is a violation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -8,8 +8,6 @@ The proxies run in their own process (`proxy_process`). In that of the test, bus
 delay every link, until the sessions of all servers expire.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each line on stdin is a JSON list with the name of a method of `Proxies` and its
 process confirms each call with an empty line, and exits at the end of its input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

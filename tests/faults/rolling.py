@@ -1,7 +1,5 @@
 """Three zkservers and three brokers that restart one by one under load."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shlex

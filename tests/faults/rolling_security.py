@@ -8,8 +8,6 @@ secured listener. The run fails unless they progress after each restart of a bro
 is stored once and delivered, and in the end no server accepts a client without credentials.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -12,8 +12,6 @@ release loses a broker, which must still get replicas after the upgrade. The bro
 releases while each of them stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable

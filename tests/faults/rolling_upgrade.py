@@ -14,8 +14,6 @@ try to join. The run fails unless:
   while the levels are held back, and set-aside records of the old release stay readable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """A share group that reads a topic of `cluster_chaos`, with the checks of `share_ledger`."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

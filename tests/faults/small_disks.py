@@ -1,7 +1,5 @@
 """A small tmpfs for each server, so that a test can fill its disk. Only root can mount it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

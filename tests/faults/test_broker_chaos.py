@@ -1,7 +1,5 @@
 """A few kills of a broker under many clients, and proof that its checks find faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

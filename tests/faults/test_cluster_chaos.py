@@ -1,7 +1,5 @@
 """Tests of the parts of `cluster_chaos`."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from types import SimpleNamespace

@@ -6,8 +6,6 @@ and stops. If the disk is full, the broker either fails to start with a clear er
 retriable error and continues. No acknowledged record may be missing afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """zkserver loses all its data under load, and `duolog cluster rebuild` brings the cluster back."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A short round of `zk_chaos` with real servers, and tests of its parts."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

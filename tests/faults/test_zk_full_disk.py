@@ -6,8 +6,6 @@ to start with a clear error, or refuses the writes that it cannot log. The world
 start that no acknowledged write is missing; the last start has a healthy disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -12,8 +12,6 @@ lost, none is applied twice, and the guaranteed orders hold. In some rounds snap
 purged, so that servers fall behind the log. An observer without faults then keeps the complete log.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

@@ -12,8 +12,6 @@ client   duolog-client is small, works alone, and can be installed and removed b
          the package index and a compiler. With DUOLOG_COMPILE=never only its wheel is compiled
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import ctypes

@@ -5,8 +5,6 @@ python -m tests.fuzz --inputs 100000 --core          decoder and core
 python -m tests.fuzz --seed 17 --inputs 64 --core    repeat one block
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -10,8 +10,6 @@ A seed determines all inputs. For each input:
 A failure names the seed of its block; `python -m tests.fuzz --seed N --inputs 64` repeats it.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import tracemalloc

@@ -6,8 +6,6 @@ python -m tests.fuzz.native --requests 12 --max-mb 2       the short form
 Each request must get an error, and may grow its daemon by 5 times its size plus 20 MB. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import resource

@@ -1,7 +1,5 @@
 """The cluster of the tests that also run on Apache Kafka."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Apache Kafka and Apache ZooKeeper with the settings that the tests of the client need."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Final

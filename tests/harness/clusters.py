@@ -1,7 +1,5 @@
 """kbroker as a `Server`, and a cluster of three zkservers and three kbrokers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

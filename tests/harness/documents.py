@@ -1,7 +1,5 @@
 """Finds the examples in documents."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fetches and builds other projects' programs, and keeps them in a cache."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

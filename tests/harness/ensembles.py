@@ -1,7 +1,5 @@
 """zkserver as a `Server`, and ensembles of zkserver or Apache ZooKeeper."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Replays a transcript of Kafka's scripts. `tests/golden/kafka-scripts.txt` has Apache's output."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterator

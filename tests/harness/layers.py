@@ -4,8 +4,6 @@ Names are those of modules. Each rule has an example that breaks it, so that non
 after a folder is renamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A log directory of a broker, without the rest of the broker."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

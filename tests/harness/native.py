@@ -1,7 +1,5 @@
 """A blocking client of the native protocol, and pre-built batches for it."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Mapping

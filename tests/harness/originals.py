@@ -4,8 +4,6 @@ Benchmarks take all paths from arguments or environment variables, as bench/READ
 Tests use the same variables for Apache ZooKeeper, or else the Debian package `zookeeper`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Finds free ports on loopback, and asks what listens on a port."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

@@ -3,8 +3,6 @@
 Only processes that were started here are ended. Every wait has a time limit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ A subclass of `Server` turns settings into the command line of one program: `Zks
 `ApacheZooKeeper` or `ApacheKafka`. A `ServerGroup` runs several servers together.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The certificates in `tests/data/tls`, prepared for a server and its clients."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from datetime import UTC, datetime, timedelta

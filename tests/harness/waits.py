@@ -1,7 +1,5 @@
 """Waiting for a condition with a deadline. No other module of the tests sleeps."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

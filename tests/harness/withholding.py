@@ -1,7 +1,5 @@
 """Runs each reading command and page against brokers that deny or lack something."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -8,8 +8,6 @@ python -m tests.sim --mutants [--only WORLD] [NAME ...]    plant bugs: each must
 python -m tests.sim --mutants --only WORLD NAME --seed 17  one seed with one planted bug
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """What an operator does after a server has stopped for an I/O error."""
 
-from __future__ import annotations
-
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
 
 

@@ -1,7 +1,5 @@
 """Runs the planted bugs of all simulations."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Counts the seeds in which two mechanisms have met, because that is where most bugs are."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import combinations

@@ -4,8 +4,6 @@ Most of them change one line. An `Edit` contains the source text that it replace
 fails clearly when the code has changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import re
@@ -77,7 +75,7 @@ def _edited(edit: Edit) -> Callable[..., Any]:
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(edit.old) == 1, f"{edit.function} does not contain exactly one {edit.old!r}"
     module = sys.modules[function.__module__]
-    code = f"from __future__ import annotations\n{source.replace(edit.old, edit.new)}"
+    code = source.replace(edit.old, edit.new)
     made: dict[str, Any] = {}
     exec(compile(code, f"<mutant of {edit.function}>", "exec"), module.__dict__, made)
     changed: Callable[..., Any] = made[edit.function]

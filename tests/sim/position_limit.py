@@ -3,8 +3,6 @@
 The simulations have so few partitions that they would never fill a request of the real size.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

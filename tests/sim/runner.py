@@ -1,7 +1,5 @@
 """Run seeds of the simulations, outside the event loops of pytest."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

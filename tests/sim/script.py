@@ -4,8 +4,6 @@ A world calls `happens` before each random event: a fault, or a write of a clien
 happen, or only the selected ones. `shrinking` uses this to shorten a failing history.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

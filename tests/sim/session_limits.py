@@ -3,8 +3,6 @@
 The simulations have so few partitions that their consumers would never have a session.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ later random choices can differ, so the same number can mean another event in th
 remaining events are therefore always those that happened in a failing history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

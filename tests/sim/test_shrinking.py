@@ -1,7 +1,5 @@
 """A failing history is reduced to a short script with the same violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.script import Script

@@ -1,7 +1,5 @@
 """Some hundred seeds of the simulations; `make sim` runs thousands."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.runner import WORLDS, run_seeds

@@ -1,7 +1,5 @@
 """The builds of duolog and duolog-client. Only a missing compiler gives an interpreted one."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

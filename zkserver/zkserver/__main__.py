@@ -9,8 +9,6 @@ Exit codes: 0 after a normal stop, 1 if the server could not continue, 2 for inv
 port in use or an unusable data directory, 130 after a second signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -3,8 +3,6 @@
 Secrets are never logged. Errors name the file and the line, but not the content.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from duolog_runtime.clocks import Clock

@@ -5,8 +5,6 @@ without separators. So they also match the environment variables of the containe
 spelling differs. Source: ZooKeeper `QuorumPeerConfig`, and the system properties of its server.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.remedies import ManualPage

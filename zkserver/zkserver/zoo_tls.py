@@ -4,8 +4,6 @@ Names are written as in the module `zoo_names`. Source: ZooKeeper 3.9 `X509Util`
 `SSLContextAndOptions`, and the Administrator's Guide.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

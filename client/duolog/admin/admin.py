@@ -5,10 +5,11 @@ These functions send their requests through the class `AdminCalls`, which finds 
 and retries. The method names follow aiokafka and Kafka's Java `Admin`.
 """
 
-from __future__ import annotations
-
 import random
-from typing import TYPE_CHECKING, Self
+from ssl import SSLContext
+from typing import Self
+
+from duolog_runtime.security.token_provider import TokenProvider
 
 from ..brokers.client_core import ClientCore
 from ..clock import Clock
@@ -16,11 +17,6 @@ from ..default_addresses import DEFAULT_BROKERS
 from ..values import Health
 from . import configs, groups, partitions, security, shares, topics, transactions
 from .calls import AdminCalls
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
-    from duolog_runtime.security.sasl_client import TokenProvider
 
 
 class Admin:

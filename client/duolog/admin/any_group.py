@@ -4,8 +4,6 @@ These calls describe groups, and read and set a group's position: the offset at 
 in a partition. For a share group (KIP-932), the position is its start offset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from duolog_protocol.error_codes import KafkaErrorCode

@@ -4,8 +4,6 @@ The registry, the command and the console cannot use `Producer` and `Consumer` f
 those work with single records and hide the headers of batches. This module is internal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

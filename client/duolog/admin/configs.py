@@ -3,8 +3,6 @@
 The module also has the operation that describes the settings of brokers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial

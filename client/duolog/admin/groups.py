@@ -1,7 +1,5 @@
 """The operations of `Admin` on consumer groups, their members and their committed offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final

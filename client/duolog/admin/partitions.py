@@ -4,8 +4,6 @@ They concern the number of a topic's partitions, and the records, leaders, repli
 partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Reads and changes go to the controller, so that a client reads its own changes. 
 apply a change a few milliseconds later.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from enum import IntEnum

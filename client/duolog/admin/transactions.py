@@ -1,7 +1,5 @@
 """The operations of `Admin` on transactions and on the producers of partitions (KIP-664)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from duolog_protocol.broker import transaction_messages as tm

@@ -3,8 +3,6 @@
 No other module of this folder reads a private attribute of an asyncio client; a test checks that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager

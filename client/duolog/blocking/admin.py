@@ -1,7 +1,5 @@
 """`BlockingAdmin`: an `Admin` for programs without asyncio."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Lets a process fail that has lost records, and has no call left that could raise the error."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Nothing here refers to the blocking object, so the program can drop that object.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """A thread with an event loop, for which other threads can wait."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,12 +1,10 @@
 """The settings of `BlockingProducer`, for type checkers. A test compares them with `Producer`'s."""
 
-from __future__ import annotations
-
 import random
 from ssl import SSLContext
 from typing import TypedDict
 
-from duolog_runtime.security.sasl_client import TokenProvider
+from duolog_runtime.security.token_provider import TokenProvider
 
 from ..clock import Clock
 from ..producer.producer import Partitioner

@@ -1,7 +1,5 @@
 """`blocking_read` and `BlockingTable`: `read` and `Table` for programs without asyncio."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lets a thread of the program stand in for a task, as a reader or the owner of a transaction."""
 
-from __future__ import annotations
-
 import threading
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`BlockingZkClient` and `BlockingLock`: a ZooKeeper session for programs without asyncio."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -3,8 +3,6 @@
 Each client has one `ClientCore`, and passes it only the steps that are its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final

@@ -11,8 +11,6 @@ connections too (`Purpose.GROUP`), for two reasons: a JoinGroup can wait for min
 that times out closes its whole connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

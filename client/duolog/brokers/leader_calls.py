@@ -3,8 +3,6 @@
 Groups the partitions by leader, and retries while leaders change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 `Consumer` and `Admin` use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ Programs ignore "exists" when they set up, and "does not exist" when they clean 
 handles all its items, and raises one of these errors only if nothing else has failed.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Final, Self
 

@@ -4,8 +4,6 @@ No call raises these errors, so a program would not notice them otherwise. The c
 `health()` reports the remembered errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

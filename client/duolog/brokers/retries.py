@@ -8,8 +8,6 @@ this loop, because they must not block between two attempts. They read the same 
 their next attempt themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol

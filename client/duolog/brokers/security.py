@@ -1,14 +1,13 @@
 """The security settings of `Producer`, `Consumer` and `Admin`, with aiokafka's names."""
 
-from __future__ import annotations
-
 import ssl
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.security.token_provider import TokenProvider
 
 if TYPE_CHECKING:
-    from duolog_runtime.security.sasl_client import Mechanism, TokenProvider
+    from duolog_runtime.security.sasl_client import Mechanism
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 

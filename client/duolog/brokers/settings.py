@@ -1,7 +1,5 @@
 """Checks of the settings of the public classes. Each error names the setting and the rule."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ one timer of the event loop, which is set again only when a new deadline is earl
 one. The build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The partitions that a `Consumer` reads, and how they follow its subscription and the metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Recognizes the exceptions of this client that a handler passes on, and that blame no record."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.errors import (

@@ -1,7 +1,5 @@
 """Stores the records that `Consumer.run` cannot handle in a dead-letter topic."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ deserializers, `Exception` therefore stands only for failures of the network and
 The tables name the classes of HTTP libraries by package, because the client imports none of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from errno import EHOSTUNREACH, ENETUNREACH
 from operator import attrgetter

@@ -4,8 +4,6 @@ A thread cannot be cancelled, so it can outlast its `run`. The consumer keeps th
 `run`, and waits for those threads before it gives up a partition.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, copy_context

@@ -4,8 +4,6 @@ A fetch response has the end of its partition. But a consumer with a full buffer
 its lag would seem to stand still. This module then asks for the ends in the background.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -9,8 +9,6 @@ later generation, the coordinator rejects it.
 KIP-848 has no such moment, because there the broker assigns partitions without waiting for members.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ serves the calls for records, and `runner` serves `run`. `group_member` keeps th
 `commits` the group's offsets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Moves the positions of a `Consumer`, and looks up the offsets to which a program can seek."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

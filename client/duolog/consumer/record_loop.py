@@ -4,8 +4,6 @@ A step of a loop finishes the record of the step before. Another loop does not: 
 have been left by an exception, which looks the same as a `break`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Self
 

@@ -1,7 +1,5 @@
 """Checks the arguments of `Consumer.run`, and creates the parts that do its work."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The arguments and the counts of `Consumer.run`, which a consumer needs before that call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, TypedDict
 

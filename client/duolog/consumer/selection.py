@@ -1,7 +1,5 @@
 """Changes where the partitions of a `Consumer` come from, and follows a subscription's topics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from duolog_protocol.types import TopicPartition

@@ -1,7 +1,5 @@
 """Checks the arguments of a `Consumer` that don't concern its connections."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import partial

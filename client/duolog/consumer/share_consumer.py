@@ -6,8 +6,6 @@ leads an assigned partition. It returns as soon as one response has records.
 Source: KIP-932, Kafka `KafkaShareConsumer`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -15,7 +13,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import repeat
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from ssl import SSLContext
+from typing import Final, NamedTuple, Self
 
 from duolog_protocol.batches.batch_headers import CorruptBatchError, check_crc
 from duolog_protocol.batches.batch_joining import joined_batches
@@ -30,6 +29,7 @@ from duolog_protocol.errors import (
     broker_error,
 )
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.security.token_provider import TokenProvider
 
 from ..arguments import Names, names
 from ..brokers.client_core import ClientCore
@@ -47,11 +47,6 @@ from ..errors import IllegalOperationError, RecordDecodeError
 from ..values import Health
 from .pure.fetch_sizes import decoded_size, max_response_bytes, max_result_bytes
 from .share_session import FetchLimits, PartitionId, ShareSession
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
-    from duolog_runtime.security.sasl_client import TokenProvider
 
 _OUTCOMES: Final = {
     "accept": share.ACCEPT,

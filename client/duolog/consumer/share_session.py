@@ -3,8 +3,6 @@
 It sends one ShareFetch or ShareAcknowledge request at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

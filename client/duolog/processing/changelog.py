@@ -4,8 +4,6 @@ Partition n of the changelog holds the state of partition n of the inputs, so th
 its partition. Source: the changelogs of Kafka Streams.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

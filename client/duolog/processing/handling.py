@@ -4,8 +4,6 @@ Nothing reaches a broker before the handlers have returned. So a transaction sta
 slow they are, and one that raises leaves nothing to take back but the state in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress

@@ -4,8 +4,6 @@ This module has the public methods, and replaces the clients after an error that
 `session` has the loop's steps, `handling` calls the handler, and `changelog` restores the state.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

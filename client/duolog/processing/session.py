@@ -6,8 +6,6 @@ will do. After an abort, the state rolls back and the consumer returns the recor
 error that leaves the result open, the session ends, and the next one learns it from the changelog.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from operator import attrgetter

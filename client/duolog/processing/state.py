@@ -5,8 +5,6 @@ forgets the values that were used since the last commit. A handler can change an
 so each is encoded at the commit, and written if it differs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, MutableMapping
 from datetime import date, datetime
 from decimal import Decimal

@@ -8,8 +8,6 @@ handler can raise an exception at each call. So no step leaves an empty or half-
 The build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.errors import MessageTooLargeError

@@ -1,7 +1,5 @@
 """Queues the calls of `Producer.send` that wait for buffer memory, first come, first served."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 records join the same batches as those of `send`. This module is internal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@
 transactions like all others. This module is internal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 They are in a context variable, so a task that is started inside a transaction inherits it.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any, Final
 

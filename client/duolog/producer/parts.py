@@ -4,8 +4,6 @@
 (`pure.accumulator`) and `sender` handle only whole batches, never single records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

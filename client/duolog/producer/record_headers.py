@@ -3,8 +3,6 @@
 The build compiles this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keeps the records of a topic in the order of their calls, while their serializers are awaited."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks the arguments of a `Producer` that don't concern its connections."""
 
-from __future__ import annotations
-
 from duolog_protocol.batches.compression import check_available
 from duolog_protocol.errors import ConfigError
 

@@ -7,8 +7,6 @@ The *caller* of a record is the task, thread or handler that has sent it. An uns
 raised by the next `flush`, with all that are waiting at that time, and again by its caller's.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 import threading

@@ -4,8 +4,6 @@ It returns the stored bytes. Its callers deserialize what they select, so a bad 
 range does no harm, and the blocking forms can run the program's functions in another thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping

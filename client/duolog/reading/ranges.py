@@ -8,8 +8,6 @@ A time selects records, not offsets. A look-up by time only gives a place to sta
 are unordered and markers have their own. So each record is checked, and no time ends a range early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """`read`: yields the records of a range, and ends."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing

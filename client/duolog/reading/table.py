@@ -6,8 +6,6 @@ as in a recreated topic, it loads the topic again, and replaces the content in o
 Source: Pulsar's TableView, and Kafka Streams' GlobalKTable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView

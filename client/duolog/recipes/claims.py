@@ -7,8 +7,6 @@ cancellation.
 Source: "Recoverable Errors and the GUID" in ZooKeeper's documentation; Curator's protected creates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable

@@ -5,8 +5,6 @@ The value is stored as text, as in kazoo, or optionally in four bytes, as in Cur
 Source: kazoo's `Counter`; Curator's `SharedCount`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from typing import Final, Self

@@ -3,8 +3,6 @@
 Source: the leader election recipe in ZooKeeper's documentation; kazoo's `Election`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

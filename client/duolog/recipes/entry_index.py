@@ -4,8 +4,6 @@ Listing all entries for each `get` would take quadratic time to empty a queue. C
 kazoo does, would miss a new entry with a higher priority.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable

@@ -8,8 +8,6 @@ path, and a client writes it only while it holds a lock on that path.
 Source: kazoo's `NonBlockingLease` and `MultiNonBlockingLease`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 Source: kazoo's `Party` and `ShallowParty`; group membership in ZooKeeper's documentation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import ClassVar, Self
 

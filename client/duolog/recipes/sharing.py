@@ -1,7 +1,5 @@
 """Lets asyncio tasks share a recipe object: in turn (`TaskTurn`) or together (`OpenBlocks`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

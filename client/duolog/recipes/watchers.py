@@ -7,8 +7,6 @@ The iteration continues after lost connections and expired sessions.
 Source: kazoo's `DataWatch` and `ChildrenWatch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable

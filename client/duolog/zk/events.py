@@ -4,8 +4,6 @@ This module owns the buffer of limited size between the connection and the progr
 the program is too slow and the buffer overflows, the iteration raises an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from functools import partial

@@ -3,8 +3,6 @@
 The protocol is duolog's native one or ZooKeeper's, depending on the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

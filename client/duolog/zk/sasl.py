@@ -3,8 +3,6 @@
 Source: RFC 2831.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import logging

@@ -4,8 +4,6 @@ Owns the conversion of operations to a multi request, and of its results to valu
 in kazoo's `TransactionRequest`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Any, Final, Self

@@ -1,7 +1,5 @@
 """Walks trees of znodes level by level, with many requests in flight."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final

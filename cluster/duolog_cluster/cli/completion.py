@@ -4,8 +4,6 @@ The script is generated from the parsers of the commands, so it completes subcom
 without starting Python. Only the names of topics and groups need a call of `duolog`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -5,8 +5,6 @@ even if a thread still reads the terminal or a broker does not answer. This modu
 so it imports little.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -6,8 +6,6 @@ under `cli`, and is imported only when it is used.
 Exit status: 0 success, 1 failure, 2 wrong usage, 130 interrupted by Ctrl-C.
 """
 
-from __future__ import annotations
-
 import sys
 
 TYPE_CHECKING = False

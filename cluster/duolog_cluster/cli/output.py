@@ -6,8 +6,6 @@ Pipes and files get the bytes of records unchanged. This module imports little, 
 loads it.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import sys

@@ -4,8 +4,6 @@ A server only states the facts, because it answers every kind of client. The adv
 of the `duolog` command, and also applies to Apache's servers.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

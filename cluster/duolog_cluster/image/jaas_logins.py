@@ -1,7 +1,5 @@
 """Finds the login that a Java client would take from the JAAS file in the options of its JVM."""
 
-from __future__ import annotations
-
 from duolog_runtime.settings.jaas import FILE_SETTING, read_sections
 from duolog_runtime.settings.jvm_options import jvm_properties
 

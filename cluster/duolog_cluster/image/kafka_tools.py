@@ -4,8 +4,6 @@ In the image, names such as `kafka-topics.sh` are symbolic links to the script `
 which calls this module.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -3,8 +3,6 @@
 These are the variables of Confluent's and Bitnami's images.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

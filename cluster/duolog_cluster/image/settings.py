@@ -7,8 +7,6 @@ the image.
 Source: the documentation of the images of apache, confluentinc, bitnami and wurstmeister.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

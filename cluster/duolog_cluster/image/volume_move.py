@@ -8,8 +8,6 @@
 This module deletes nothing but a copy whose original is still in use.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ that replaces this one, so a volume can appear later. The data then moves there 
 A start is refused if it would leave the data behind, or outside every volume that the user gave.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -4,8 +4,6 @@ The pytest fixtures and the commands `duolog run`, `duolog up` and `duolog serve
 they accept the same spellings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import fields

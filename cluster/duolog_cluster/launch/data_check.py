@@ -5,8 +5,6 @@ Such a cluster would open its ports, but its topics could be neither read nor wr
 No remedy deletes anything, because a refused directory may hold the only copy of something.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterable, Mapping

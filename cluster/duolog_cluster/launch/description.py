@@ -4,8 +4,6 @@
 description does not tell whether the servers are processes or share one.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 from collections.abc import Mapping, Sequence

@@ -13,8 +13,6 @@ A node with `process.roles=broker` runs no zkserver. Its broker connects to the 
 voters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence

@@ -3,8 +3,6 @@
 `Admin` would connect to the advertised addresses, which a container often cannot reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple

@@ -3,8 +3,6 @@
 A missing topic is created, and an existing one is changed or refused; see `topic_differences`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol

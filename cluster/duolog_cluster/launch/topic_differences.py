@@ -4,8 +4,6 @@ A start applies a difference that can neither delete records nor move keys, and 
 It compares only the numbers and settings that the description names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 

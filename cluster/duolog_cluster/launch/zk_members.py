@@ -4,8 +4,6 @@ From its first start, the log of an ensemble contains its members with their por
 needs the same peer ports, so this module stores them in a file beside the servers' directories.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Sequence

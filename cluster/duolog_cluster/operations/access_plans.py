@@ -1,7 +1,5 @@
 """Plans changes to users and ACLs. It refuses those that would succeed without an effect."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from ipaddress import ip_network

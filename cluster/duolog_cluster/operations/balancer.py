@@ -15,8 +15,6 @@ Such chains are the augmenting paths of a semi-matching (Harvey, Ladner, Lovász
 "Semi-matchings for bipartite graphs and load balancing", 2003).
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ layout therefore comes from one response, preferably the controller's. Another b
 counts if it is provably as recent as the last one, or if nothing better arrives for some seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

@@ -1,7 +1,5 @@
 """Selects topics and groups by a pattern."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """Shows the records of `__consumer_offsets` as JSON, with the decoders of the broker."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -4,8 +4,6 @@ A change to them needs the user's consent. Brokers may use a chroot, which is re
 znode `brokers/ids` inside it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Words counts, durations and errors for messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from duolog_protocol.errors import ConnectionLostError

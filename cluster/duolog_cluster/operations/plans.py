@@ -11,8 +11,6 @@ what has changed, and a page can vouch for a target before the user has typed th
 Source: Terraform's saved plans, and HTTP's `If-Match`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b

@@ -4,8 +4,6 @@ Compaction and the markers of transactions leave offsets without a record. Only 
 would find those, so the count of such a topic is an upper bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

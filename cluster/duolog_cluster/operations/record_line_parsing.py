@@ -3,8 +3,6 @@
 It works on one field of many lines at a time, so that most of the work runs in C.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

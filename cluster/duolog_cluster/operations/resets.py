@@ -1,7 +1,5 @@
 """Chooses the offsets at which a group continues after a reset."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

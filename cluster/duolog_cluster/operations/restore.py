@@ -7,8 +7,6 @@ partition. To restore a record of `__consumer_offsets`, it instead commits the o
 record contains.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

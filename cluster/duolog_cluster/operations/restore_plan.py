@@ -8,8 +8,6 @@ set-aside record of each key is restored, and only if it would not undo a newer 
 tombstone.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from enum import Enum
 from hashlib import blake2b

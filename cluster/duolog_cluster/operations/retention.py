@@ -5,8 +5,6 @@ then the brokers' dynamic and static ones, then the default. So one rule covers 
 and of brokers, including a return to the default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

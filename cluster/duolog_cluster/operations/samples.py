@@ -7,8 +7,6 @@ The functions whose names begin with `read_` leave out of their results whatever
 forbidden to the user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The interface through which the console injects faults into the servers that run beside it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Lists, reads and deletes the records that brokers have removed from logs but kept on disk."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Container
 
 from duolog.admin.calls import AdminCalls

@@ -4,8 +4,6 @@ A throttle has two parts: topic settings list the throttled replicas, and broker
 rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

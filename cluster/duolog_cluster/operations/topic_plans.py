@@ -4,8 +4,6 @@ Each function raises Error if any part of its change would be refused, as far as
 client find that out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

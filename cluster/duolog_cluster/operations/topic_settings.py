@@ -1,7 +1,5 @@
 """Parses the settings that decide what a topic does with its records."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Summarizes and clones topics."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ the same time. The evidence comes from four-letter words and `/zookeeper/config`
 for Apache ZooKeeper.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

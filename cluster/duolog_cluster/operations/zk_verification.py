@@ -4,8 +4,6 @@ The module `zkserver.server.verifier` describes the protocol. An election or ano
 can spoil an attempt, which is then repeated. Only digests of the same zxid are ever compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

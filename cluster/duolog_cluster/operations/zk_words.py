@@ -7,8 +7,6 @@ ensemble has no leader.
 Source: ZooKeeper `org.apache.zookeeper.server.command`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ ZooKeeper checks a write's permission before its version. So a write with an imp
 tells whether the real one would be allowed, and changes nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A small certificate authority. Keys use the curve P-256, and files the format PEM."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable

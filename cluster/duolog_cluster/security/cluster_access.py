@@ -1,7 +1,5 @@
 """The users and ACLs of a test cluster (`Cluster`), and the settings with which clients log in."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -14,8 +14,6 @@ authority, which is used for nothing else. The reason is that the ensemble admit
 has a certificate from that authority.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

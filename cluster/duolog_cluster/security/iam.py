@@ -1,7 +1,5 @@
 """The made-up AWS account of a test cluster with IAM logins."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -5,8 +5,6 @@ also share one authority and one secret key, because a program may keep its TLS 
 session from one test to the next.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import secrets

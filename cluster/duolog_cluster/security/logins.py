@@ -6,8 +6,6 @@ because a server can refuse a connection without it.
 Settings have librdkafka's names. All functions raise ConfigError.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """An identity provider for tests: signs OAuth tokens, and publishes its key in a file."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Files that make a program trust a test cluster in addition to its usual authorities."""
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import os

@@ -5,8 +5,6 @@ call that fails with ENOSPC or EMFILE has no effect, except that a write may hav
 sync that fails with EIO loses data, as described in the module `disk`.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from dataclasses import dataclass, field

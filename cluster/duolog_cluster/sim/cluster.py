@@ -5,8 +5,6 @@ fixtures, but that class uses real sockets. `SimCluster` runs in virtual time, a
 faults into machines, disks, and the network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -24,8 +24,6 @@ failed syncs; "All File Systems Are Not Created Equal" (OSDI 2014) for names and
 durable separately.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -14,8 +14,6 @@ the disk only in part, and the rest of its range holds the old content, zeros or
 outside that range never change; SQLite calls this "powersafe overwrite".
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final, NamedTuple
 

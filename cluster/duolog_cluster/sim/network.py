@@ -24,8 +24,6 @@ The network follows these rules:
 - Datagrams are independent: each may be lost, delayed, or overtaken.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ Wine enforces only the first rule. A broken rule is an assertion and no OSError,
 would handle that as a fault of the disk, and a simulation expects such faults.
 """
 
-from __future__ import annotations
-
 from .disk_nodes import DirectoryNode, FileNode, NameOp, Node, Place
 
 

@@ -5,8 +5,6 @@ consists of two events. The first changes the simulated disk, and the second rep
 that the job is complete. Between the two, the process can crash, be paused, or receive a message.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

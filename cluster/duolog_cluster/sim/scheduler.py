@@ -6,8 +6,6 @@ millisecond still have an order. Callbacks due at the same microsecond run in th
 they were scheduled. Nothing in this module is random.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

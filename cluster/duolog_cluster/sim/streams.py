@@ -8,8 +8,6 @@ The first message on a new connection names the port to connect to. The answer t
 process listens on that port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -14,8 +14,6 @@ tasks, ports, and connections. It is running, paused (SIGSTOP), or ended. It end
 callbacks, as SIGKILL ends a process between two system calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """Gives the test's own process the AWS keys of a cluster with IAM logins, while that one runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,13 +1,13 @@
 """`Member`: the handle of one broker or ZooKeeper server in a test cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from duolog_protocol.errors import Error
 
+# The signatures quote these names, because `inspect.signature` evaluates annotations.
+# ruff: noqa: UP037
 if TYPE_CHECKING:
     from duolog_runtime.logs import RecordingLogger
     from kbroker.apis.share_apis import ShareApis
@@ -32,7 +32,7 @@ CHAOS_CLIENT_ID: Final = "duolog-chaos"
 class Member:
     """One server of the cluster."""
 
-    def __init__(self, name: str, log: RecordingLogger) -> None:
+    def __init__(self, name: str, log: "RecordingLogger") -> None:
         self.name = name
         """A name such as broker-1 or zk-1. Methods of the cluster take it for the server."""
         self.log = log
@@ -60,12 +60,12 @@ class Member:
         return self.control.broker_id
 
     @property
-    def zk(self) -> ZkMember:
+    def zk(self) -> "ZkMember":
         """The `server` of a zkserver that was started."""
         return cast("ZkMember", self.server)
 
     @property
-    def broker(self) -> Broker:
+    def broker(self) -> "Broker":
         """The `server` of a broker that was started."""
         return cast("Broker", self.server)
 
@@ -75,22 +75,22 @@ class Member:
         return getattr(self.server, "control", None) is not None
 
     @property
-    def control(self) -> ClusterControl:
+    def control(self) -> "ClusterControl":
         """The control plane of a broker."""
         return _present(self.broker.control)
 
     @property
-    def groups(self) -> GroupCoordinator:
+    def groups(self) -> "GroupCoordinator":
         """The coordinator of groups of a broker."""
         return _present(self.broker.groups)
 
     @property
-    def transactions(self) -> TransactionApis:
+    def transactions(self) -> "TransactionApis":
         """The transactions of a broker."""
         return _present(self.broker.transactions)
 
     @property
-    def shares(self) -> ShareApis:
+    def shares(self) -> "ShareApis":
         """The share groups of a broker."""
         return _present(self.broker.shares)
 

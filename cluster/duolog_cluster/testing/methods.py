@@ -4,8 +4,6 @@ The new method has the signature and the docstring of the helper's method. The c
 this function to offer the methods of its helper objects as its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from inspect import iscoroutinefunction

@@ -4,8 +4,6 @@ A cluster registers itself when it has started, and the pytest plugin is notifie
 imports no server code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 

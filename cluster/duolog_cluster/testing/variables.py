@@ -4,8 +4,6 @@ A cluster for tests must hide the one that the user's shell names. So each launc
 removes all of `CLUSTER_VARIABLES`, through `changes_for`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Handles DescribeActivity, and records the group activity that it reports."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

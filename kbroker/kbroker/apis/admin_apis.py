@@ -3,8 +3,6 @@
 Source: Kafka `KafkaApis`.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final, Protocol
 

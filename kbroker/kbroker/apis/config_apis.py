@@ -3,8 +3,6 @@
 Source: Kafka `ConfigHelper`, `ConfigAdminManager`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final

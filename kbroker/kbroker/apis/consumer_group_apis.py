@@ -1,7 +1,5 @@
 """Handlers of ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from duolog_protocol.addresses import split_address

@@ -7,8 +7,6 @@ request to the controller itself.
 Source: KIP-590; Kafka `ForwardingManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

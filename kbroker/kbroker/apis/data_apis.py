@@ -3,8 +3,6 @@
 Source: Kafka `KafkaApis`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ results of requests that name several groups.
 Source: Kafka `KafkaApis`, `GroupCoordinator.validateGroupStatus`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress

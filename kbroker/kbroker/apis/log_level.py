@@ -5,8 +5,6 @@ The config resource is BROKER_LOGGER, and it has one logger, `root`. A restart r
 Source: KIP-412; Kafka `RuntimeLoggerManager`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker.admin_messages import AlteredResource, ConfigOperation

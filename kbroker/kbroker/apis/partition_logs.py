@@ -4,8 +4,6 @@ Source: Kafka `ReplicaManager.deleteRecordsOnLocalLog`, `Partition.lastOffsetFor
 `ReplicaManager.describeLogDirs`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -11,8 +11,6 @@ before the append, and gives batches the codec of their topic. A thread does the
 codecs and levels, of which a single step can take 100 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager

@@ -6,8 +6,6 @@ leader, and the live brokers as voters. They share the log of zkserver, so none 
 Source: KIP-595, KIP-836.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -3,8 +3,6 @@
 A broker with a damaged batch sends it to get an intact copy from another replica.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker import repair_messages as m

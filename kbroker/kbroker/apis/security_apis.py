@@ -5,8 +5,6 @@ A change is in force on this broker when its response is sent.
 Source: Kafka `AclApis`, `ClientQuotaControlManager`, `ScramControlManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -4,8 +4,6 @@ A broker *sets aside* records that must leave a log but may be the only copy: it
 separate directory. With these requests, an operator lists, reads and deletes such directories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

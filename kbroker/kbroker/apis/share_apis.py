@@ -1,7 +1,5 @@
 """Creates the request handlers of share groups (KIP-932), for the coordinator and for leaders."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog_runtime.clocks import Clock

@@ -3,8 +3,6 @@
 Source: Kafka `KafkaApis`, `GroupCoordinatorService`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -7,8 +7,6 @@ become available again.
 Source: Kafka `KafkaApis.handleShareFetchRequest`, `SharePartitionManager`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Source: Kafka `KafkaApis`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Mapping
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Source: Kafka `KafkaApis`, KIP-98, KIP-447, KIP-664, KIP-890.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ Invalid znodes grant nothing: if the ACLs of a resource pattern are invalid, all
 matching resources is denied. A user whose znode is invalid cannot log in.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

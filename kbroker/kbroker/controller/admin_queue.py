@@ -7,8 +7,6 @@ leaders between them.
 Source: Kafka `ControllerEventManager`, `DelayedCreatePartitions`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -7,8 +7,6 @@ read znodes.
 Source: Kafka `DynamicBrokerConfig`, `ConfigHelper`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import cache

@@ -4,8 +4,6 @@ That entry is the class `ClusterControl`. It implements the interfaces of the mo
 `control_plane` by delegating to these parts.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Iterable
 

@@ -6,8 +6,6 @@ interfaces `ControlPlane` and `Administration`. The control plane calls the data
 interface `DataPlane`. Neither imports the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Protocol
 

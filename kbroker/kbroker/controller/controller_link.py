@@ -18,8 +18,6 @@ therefore costs one read, and a missed event does no harm. The same task execute
 requests, so the metadata has one writer and needs no lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -9,8 +9,6 @@ The leader therefore stores each DeleteRecords request in the partition's znode,
 Each broker reads that znode for each of its copies, and deletes the same records there.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

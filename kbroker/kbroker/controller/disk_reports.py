@@ -5,8 +5,6 @@ again to get a new broker epoch. Otherwise the partition's leader could add this
 the ISR because of a fetch that the replica had sent before the loss (KIP-903).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..storage.manager.log_manager import LogManager

@@ -9,8 +9,6 @@ version of `/brokers/topics`, which grows with each new topic.
 Source: Kafka `ZkAlterPartitionManager`, KIP-497.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from duolog.zk import ZkClient

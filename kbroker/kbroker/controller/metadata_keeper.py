@@ -1,7 +1,5 @@
 """Keeps the copy of the cluster metadata in the broker's directory current, beside the requests."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

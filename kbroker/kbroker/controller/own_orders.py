@@ -6,8 +6,6 @@ reads the orders after the topics, so it has the order for every log that has ju
 metadata. The methods raise the errors of `ZkClient`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Keeps a spare block of producer ids, so that producers can start while ZooKeeper is down."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Allocates blocks of producer ids. Source: Kafka `ZkProducerIdManager`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog.zk import ZkClient

@@ -6,8 +6,6 @@ its place. If the cluster has continued without this broker, it makes the broker
 away, and keeps it registered, so that no unclean election gives up its records.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from duolog_protocol.errors import Error

@@ -5,8 +5,6 @@ and one on the registrations of brokers. A broker therefore learns its new leade
 zkserver; the controller sends no requests to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final

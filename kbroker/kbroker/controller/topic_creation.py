@@ -6,8 +6,6 @@ has the new topic.
 Source: Kafka `AutoTopicCreationManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol

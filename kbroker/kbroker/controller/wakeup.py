@@ -4,8 +4,6 @@ The module `controller_link` has that task. Some parts of the broker must wake t
 created before it. They therefore hold this separate object instead of the task.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 

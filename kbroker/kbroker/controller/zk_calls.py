@@ -1,7 +1,5 @@
 """Creates missing znodes."""
 
-from __future__ import annotations
-
 from duolog.zk import ZkClient
 from duolog_protocol.errors import NodeExistsError
 

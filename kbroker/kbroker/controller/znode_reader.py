@@ -6,8 +6,6 @@ is never treated as missing, because the brokers would then take its logs out of
 their directories.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final

@@ -8,8 +8,6 @@ records that the coordinator creates in one turn of the event loop are appended 
 Source: Kafka `CoordinatorRuntime`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator

@@ -3,8 +3,6 @@
 Source: Kafka `GroupMetadataManager.appendForGroup`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

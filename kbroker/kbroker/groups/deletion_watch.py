@@ -4,8 +4,6 @@ A group then remembers the records that were deleted before it had committed the
 from the deletion, so that commits need no check. It covers only partitions with a replica here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Final

@@ -6,8 +6,6 @@ package to the partition's log and to the clock.
 Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -6,8 +6,6 @@ adds its groups that have passed the returned records, and reports them as a pro
 rewound. The list is stored, because later commits look like those of any other group.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

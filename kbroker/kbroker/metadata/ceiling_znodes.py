@@ -3,8 +3,6 @@
 `storage/FORMAT.md` describes them. The decoders raise CorruptZnodeError.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Final

@@ -8,8 +8,6 @@ does no I/O.
 Source: KIP-584, KIP-1022.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

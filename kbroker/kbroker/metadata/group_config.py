@@ -3,8 +3,6 @@
 Source: Kafka `GroupConfig`; KIP-848, KIP-932.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -4,8 +4,6 @@ Each broker keeps a *metadata copy* in its directory. If zkserver is empty, the 
 *inventory* there: that copy, and the ends of its logs. `storage/FORMAT.md` has both formats.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Mapping, Sequence

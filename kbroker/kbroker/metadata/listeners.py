@@ -3,8 +3,6 @@
 Source: KIP-103.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -8,8 +8,6 @@ the preferred leader nor in the ISR.
 Source: KIP-631 (fenced brokers); Kafka `StripedReplicaPlacer`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

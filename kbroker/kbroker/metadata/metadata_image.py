@@ -7,8 +7,6 @@ partitions whose leader has changed.
 Source: Kafka `MetadataImage`. The fields mean the same as in the znodes of Kafka's ZooKeeper mode.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from types import MappingProxyType
 from typing import Final

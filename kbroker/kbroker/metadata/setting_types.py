@@ -4,8 +4,6 @@ Source: Kafka `ConfigDef`. The errors have Kafka's wording, because programs and
 for it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import Field, field, fields
@@ -21,7 +19,11 @@ INT64_MAX: Final = (1 << 63) - 1
 LONG: Final = ConfigType.LONG
 SHORT: Final = ConfigType.SHORT
 LIST: Final = ConfigType.LIST
-_TYPES: Final = {"int": ConfigType.INT, "bool": ConfigType.BOOLEAN, "float": ConfigType.DOUBLE}
+_TYPES: Final[dict[object, ConfigType]] = {
+    int: ConfigType.INT,
+    bool: ConfigType.BOOLEAN,
+    float: ConfigType.DOUBLE,
+}
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,30}")
 _DECIMAL: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG: 64}
@@ -144,7 +146,7 @@ def same_as(owner: Any, name: str) -> Any:
 
 def rule_of_field(declared: Field[Any]) -> Rule:
     """Return the type and the limits of the setting that a dataclass field declares."""
-    config_type = declared.metadata.get("kafka") or _TYPES.get(str(declared.type))
+    config_type = declared.metadata.get("kafka") or _TYPES.get(declared.type)
     return Rule(config_type or ConfigType.STRING, **declared.metadata.get("rule", {}))
 
 
@@ -157,7 +159,7 @@ def range_of(declared: Field[Any]) -> tuple[Any, Any]:
 
 @cache  # each start of a broker builds its settings twice
 def _ranges(cls: Any) -> list[tuple[str, Any, Any, str | None]]:
-    numbers = [each for each in fields(cls) if each.type in {"int", "float"}]
+    numbers = [each for each in fields(cls) if each.type in (int, float)]
     return [(x.name, *range_of(x), x.metadata.get("clamps")) for x in numbers if x.name != "seed"]
 
 

@@ -5,8 +5,6 @@ write these znodes too: the decoders check every value and raise CorruptZnodeErr
 data. Source: Kafka 3.9 `ZkData.scala`.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

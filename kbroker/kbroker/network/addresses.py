@@ -3,8 +3,6 @@
 A client gets the addresses of the listener to which it is connected.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

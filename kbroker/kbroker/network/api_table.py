@@ -1,7 +1,5 @@
 """The APIs that this broker supports, and the handler of ApiVersions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The access control of one client connection: checks login, ACLs and quotas for each request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Requests to other brokers, over one connection per broker that is opened on first use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from typing import NamedTuple

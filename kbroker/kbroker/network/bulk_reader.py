@@ -5,8 +5,6 @@ reader of a backlog therefore gets smaller ones. Each of them costs that reader 
 their size grows with its distance.
 """
 
-from __future__ import annotations
-
 import asyncio
 from enum import IntEnum
 from math import inf

@@ -10,8 +10,6 @@ OffsetCommit request can instead take a shorter route (see the module `fast_path
 build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Final, Protocol

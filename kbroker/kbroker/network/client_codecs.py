@@ -6,8 +6,6 @@ duolog's native protocol. The module `duolog_protocol.kafka.codec` has the codec
 protocol. For speed, the build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

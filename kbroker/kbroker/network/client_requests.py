@@ -1,7 +1,5 @@
 """The unanswered requests of a connection, and the order of their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 

@@ -21,8 +21,6 @@ This module enforces these limits:
   `response_memory`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 That happens only while another client waits for the memory, and to the largest debtor first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

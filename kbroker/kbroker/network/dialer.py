@@ -1,7 +1,5 @@
 """Opens every connection of this broker to another broker, with TLS and login as configured."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, partial
 from ssl import SSLContext

@@ -10,8 +10,6 @@ If a request is unusual, the fast path raises `FallBack` before it has changed a
 request takes the normal path. `apis/fast_paths/` has the implementations, which are compiled.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 

@@ -3,8 +3,6 @@
 Only the first events of each period are logged. One further line counts the omitted ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any, Final, Literal

@@ -1,7 +1,5 @@
 """The limits of client connections: their number, idle time, request size, requests in flight."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from duolog_protocol.kafka.wire import MAX_LIST_ELEMENTS

@@ -9,8 +9,6 @@ has sent version 0 of Kafka's SaslHandshake is a special case: it sends its SASL
 request header, and gets no response if the login fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells a connection whether other connections use the event loop too. The build compiles this."""
 
-from __future__ import annotations
-
 from typing import Final
 
 RECENT_SECONDS: Final = 0.05

@@ -4,8 +4,6 @@ The check is periodic, because users also disappear from the users file, which n
 Two checks in a row must miss a user, so that deleting it and creating it again closes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

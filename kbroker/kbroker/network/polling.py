@@ -6,8 +6,6 @@ only for that pattern. It never polls when it is idle, or when several clients a
 those clients need the CPU time themselves. Source: the reactor of Seastar.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import perf_counter_ns

@@ -4,8 +4,6 @@ Many clients retry or give up in silence, so the tools show these entries. Clien
 in them; both the number of entries and the length of each name are therefore limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple

@@ -11,8 +11,6 @@ second old, or if the last task of its connection took that long. The module `by
 reserve for the other requests, and the module `debtors` closes clients that have stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol

@@ -1,7 +1,5 @@
 """The interface between connections and request handlers, the same for all client protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 

@@ -13,8 +13,6 @@ If all reserved slots are taken, a new connection replaces the least important o
 unknown purpose are the least important, then those of tools, then those of brokers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final

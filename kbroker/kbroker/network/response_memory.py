@@ -5,8 +5,6 @@ waits. It gets no empty response instead, which a tool could take for the end of
 readers wait first, so that the others keep a reserve. See also the module `debtors`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, Protocol
 

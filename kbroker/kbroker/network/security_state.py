@@ -5,8 +5,6 @@ the login, ACLs and quotas for each request. If a broker has neither security se
 its connections skip these checks, and it does not import the modules that implement them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ A handshake takes about a millisecond of CPU time. A thread computes one step of
 handshake at a time, so that a thousand new connections do not delay the requests of the open ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -6,8 +6,6 @@ module does no I/O, and the build compiles it with mypyc.
 Source: Kafka `UnifiedLog.analyzeAndValidateRecords`, `LogValidator`.
 """
 
-from __future__ import annotations
-
 from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, BatchHeader
 from duolog_protocol.checksums import Buffer
 from duolog_protocol.error_codes import KafkaErrorCode

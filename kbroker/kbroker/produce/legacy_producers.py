@@ -6,8 +6,6 @@ send Produce version 7 at most. librdkafka 2.3 also sends version 7, but needs t
 name in ApiVersions (KIP-511) decides.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.apis import ApiVersionsRequest

@@ -17,8 +17,6 @@ Methods that return an iterator do their work in short slices, one for each item
 Source: KIP-98, KIP-890, Kafka `ProducerAppendInfo`, `ProducerStateManager`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from struct import Struct

@@ -5,8 +5,6 @@ The records and all other fields of the header stay as they are.
 Source: Kafka `LogValidator.validateMessagesAndAssignOffsetsCompressed`, KIP-390.
 """
 
-from __future__ import annotations
-
 from duolog_protocol.batches.batch_headers import CODEC_MASK, HEADER_BYTES, read_header
 from duolog_protocol.batches.batch_walks import WalkedBatch, WalkSteps, chunks_of
 from duolog_protocol.batches.compression import Codec, Compressor

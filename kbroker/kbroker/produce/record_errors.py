@@ -5,8 +5,6 @@ record. This module then finds all invalid records of that batch, so that a prod
 which records are invalid. Source: Kafka `LogValidator`.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

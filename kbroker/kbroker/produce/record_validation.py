@@ -7,8 +7,6 @@ on it, and some clients send -1 or the time of the last record.
 Source: Kafka `ProduceRequest.validateRecords`, `LogValidator`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NoReturn
 
 from duolog_protocol.batches.batch_headers import (

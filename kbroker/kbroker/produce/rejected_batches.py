@@ -35,8 +35,6 @@ The first three need a rejection that the producer may not have seen when it sen
 Source: KAFKA-14920, KAFKA-15591, https://github.com/confluentinc/librdkafka/issues/4953
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

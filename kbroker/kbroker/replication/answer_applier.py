@@ -6,8 +6,6 @@ follower acknowledges. The module `truncation_rules` decides which records may b
 Source: Kafka `AbstractFetcherThread`, `ReplicaFetcherThread`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

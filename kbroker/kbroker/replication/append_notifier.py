@@ -1,7 +1,5 @@
 """Wakes the waiting fetches of followers, once for all appends of a turn of the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable
 from typing import Any, Protocol
 

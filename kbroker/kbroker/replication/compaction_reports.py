@@ -9,8 +9,6 @@ A log from before an unclean election reports nothing and fetches nothing: the m
 `repair.replacements` exchanges it for an empty one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ The module `pure.purgatory` completes each operation exactly once. Source: Kafka
 `DelayedProduce`, `DelayedFetch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol

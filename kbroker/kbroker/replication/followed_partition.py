@@ -1,7 +1,5 @@
 """Connects a partition of a fetch session (`fetch_session`) to the follower's replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ and short, so this module polls their state, which keeps them out of the path of
 fetches.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Set
 from typing import Final

@@ -3,8 +3,6 @@
 The module `pure.partition` decides each change. Source: Kafka `Partition.maybeShrinkIsr`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog_runtime.clocks import Clock

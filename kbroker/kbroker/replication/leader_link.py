@@ -5,8 +5,6 @@ new request, which replaces that fetch. The module `links` opens the connection,
 `replica_fetcher` builds the requests. The build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -7,8 +7,6 @@ There is one `LeaderLink` for each other broker that leads partitions which this
 Source: Kafka `ReplicaFetcherManager`, `AlterPartitionManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Does disk work for many partitions, and stops when disk space or file descriptors run out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ reports of followers, which the module `compaction_reports` sends. An answer has
 partitions, and all others that have changed since the follower's last request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final

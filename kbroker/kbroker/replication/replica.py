@@ -9,8 +9,6 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 `ReplicaFetcherThread.processPartitionData`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from enum import Enum
 from struct import Struct

@@ -5,8 +5,6 @@ followers. If a follower replica on this broker has old records that its leader 
 reports the follower's log as defective, which starts its repair.
 """
 
-from __future__ import annotations
-
 from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock

@@ -4,8 +4,6 @@ The module `fetch_session` decides what a request lists and which answers count,
 changes the logs, and `leader_link` has the connection. This module passes the events between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -7,8 +7,6 @@ in the event loop.
 Source: Kafka `ReplicaManager`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
 from typing import Any, Final

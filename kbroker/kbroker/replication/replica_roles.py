@@ -9,8 +9,6 @@ No method awaits between reading and changing the state of a replica.
 Source: Kafka `ReplicaManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

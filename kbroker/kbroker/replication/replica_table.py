@@ -3,8 +3,6 @@
 The module `replica_roles` changes this state. The other modules only read it.
 """
 
-from __future__ import annotations
-
 from ..controller.pure.cleanup_rules import KEEP_ALL
 from ..controller.pure.lifecycle import UNREGISTERED
 from ..metadata.metadata_image import EMPTY_IMAGE, TopicImage

@@ -4,8 +4,6 @@ The failure detector (`controller.pure.liveness`) causes a call of `on_tick` at 
 This module compares counters between ticks, so it adds no cost to a fetch.
 """
 
-from __future__ import annotations
-
 from duolog_runtime.clocks import Clock
 
 from ..controller.pure.liveness import MISSED_TICKS, QUIET_TICKS, TIMEOUT_TICKS

@@ -9,8 +9,6 @@ and the orders stay, so a later scan of the directory finds what is left. A dire
 protected or busy holds up only its own partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final

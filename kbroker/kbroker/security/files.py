@@ -3,8 +3,6 @@
 An error message never contains the content of such a file.
 """
 
-from __future__ import annotations
-
 import os
 
 from duolog_protocol.errors import ConfigError

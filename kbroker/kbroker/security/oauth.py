@@ -4,8 +4,6 @@ The module needs duolog's optional dependency group `oauth`. Its methods block, 
 them in a thread, one at a time.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from http.client import HTTPException

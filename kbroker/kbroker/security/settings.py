@@ -1,7 +1,5 @@
 """The security settings of one listener, and the secrets of a broker. Reads no files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ because tests rely on those errors.
 Source: KIP-255, Kafka `OAuthBearerUnsecuredValidatorCallbackHandler`, RFC 7515 appendix A.5.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode
 from collections.abc import Callable

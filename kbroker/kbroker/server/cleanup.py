@@ -5,8 +5,6 @@ start offset that it has got from its leader. The module `controller.pure.cleanu
 rules for brokers whose defaults or clocks differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

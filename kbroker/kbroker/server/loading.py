@@ -6,8 +6,6 @@ arrives, when the first internal topic appears, or when a timer expires. Each tu
 imports only a few modules, so that requests are served meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

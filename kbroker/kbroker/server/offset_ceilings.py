@@ -6,8 +6,6 @@ the ceiling `CEILING_STEP`, which needs no znode, and gets a higher one half a s
 Nobody keeps positions in the internal topics, so they have none.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress

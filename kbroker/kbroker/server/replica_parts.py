@@ -4,8 +4,6 @@ These objects need neither an open port nor ZooKeeper. The broker therefore crea
 opens its ports and connects to ZooKeeper.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs the broker's periodic jobs, and the timers of state machines that do no I/O themselves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

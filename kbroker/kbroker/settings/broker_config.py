@@ -1,7 +1,5 @@
 """Settings of the broker, with defaults and Kafka's names. The docstrings are the help texts."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, fields
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The start, changes at run time and DescribeConfigs look a setting up here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import fields
 from functools import cache
@@ -54,7 +52,7 @@ def catalog() -> Mapping[str, BrokerSetting]:
     for each in fields(BrokerConfig):
         if each.repr and each.name not in _IN_LISTENERS:
             low = each.metadata.get("dynamic_from")
-            rule = Rule(rule_of_field(each).config_type, None if each.type == "str" else low)
+            rule = Rule(rule_of_field(each).config_type, None if each.type is str else low)
             name = _RENAMED.get(each.name, each.name.replace("_", "."))
             settings[name] = BrokerSetting(rule, low is not None, each.name)
     for topic, name in TOPIC_DEFAULTS.items():

@@ -3,8 +3,6 @@
 Source: Kafka `DynamicBrokerConfig`, KIP-226.
 """
 
-from __future__ import annotations
-
 import re
 from hmac import compare_digest
 from typing import Final

@@ -3,8 +3,6 @@
 Errors never show a password. Source: Kafka's `JaasContext`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Kafka's scripts pass options such as `-Djavax.net.ssl.trustStore` to the JVM. kb
 and would be less secure than its operator expects if it ignored such an option silently.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from duolog_runtime.settings.given import HIDDEN, GivenSettings

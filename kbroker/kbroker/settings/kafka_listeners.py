@@ -3,8 +3,6 @@
 The parser accepts invalid values. `BrokerConfig` checks them later, and reports the errors.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -5,8 +5,6 @@ kbroker, it has no effect, or it stops the start. The module `catalog` joins the
 fields of `BrokerConfig`. docs/reference/other-kafka-settings.md is generated from the table.
 """
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from functools import cache
 from typing import Final, Literal

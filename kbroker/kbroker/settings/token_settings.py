@@ -3,8 +3,6 @@
 Kafka accepts such tokens if a listener has the OAuth login module in JAAS, and no other validator.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -8,8 +8,6 @@ was already acknowledged to the partition's new leader.
 Source: Kafka `DelayedShareFetch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ the coordinator refuses this leader.
 Source: KIP-932, Kafka `SharePartitionManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable

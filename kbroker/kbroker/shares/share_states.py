@@ -4,8 +4,6 @@ With it, the leader of a partition loads and stores a share group's delivery sta
 coordinator. If both are the same broker, the request is a function call.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

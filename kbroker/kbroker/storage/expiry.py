@@ -11,8 +11,6 @@ Both functions are generators that pause at each blocking call (see the module
 each phase as `LogJob.RETENTION`.
 """
 
-from __future__ import annotations
-
 from duolog_runtime.disk.steps import Steps, blocking
 
 from .flush import sync_if_present

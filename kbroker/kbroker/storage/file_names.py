@@ -4,8 +4,6 @@ A file is the broker's only if its whole name is one of these. Any other belongs
 even if it begins or ends like one. FORMAT.md describes the contents.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -9,8 +9,6 @@ Small appends can instead be copied to a write-ahead file that all logs share (s
 `journal`).
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Iterable, Sequence

@@ -10,8 +10,6 @@ entries are plausible, and a search compares each entry that it uses with the ba
 Source: Kafka `OffsetIndex` (an entry maps the last offset of a batch to its position), `TimeIndex`.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from bisect import bisect_left, bisect_right

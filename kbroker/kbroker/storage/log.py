@@ -13,8 +13,6 @@ job first claims the log (see the module `maintenance`).
 Source: Kafka `UnifiedLog` and `LocalLog`, KIP-101, KAFKA-10778 (offline after the first I/O error).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from errno import ENOENT

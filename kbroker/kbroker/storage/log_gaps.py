@@ -1,7 +1,5 @@
 """Finds the offsets that a log has skipped up to a ceiling; see `repair.lost_offsets`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from duolog_protocol.batches.batch_headers import BatchHeader

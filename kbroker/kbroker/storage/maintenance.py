@@ -9,8 +9,6 @@ Claims do not stop appends, reads or syncs. Only a truncation does, through `Log
 docs/internals/extending.md has the steps for a new job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 

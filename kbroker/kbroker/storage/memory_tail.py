@@ -7,8 +7,6 @@ one to two minutes. Otherwise the memory of a log with little traffic, such as a
 from it.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from typing import Final

@@ -4,8 +4,6 @@ The reader caches the file positions at which the next fetches will probably sta
 the number of inactive segments whose indexes are in memory.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter

@@ -21,8 +21,6 @@ that.
 Recovering a log twice gives the same result. Source: Kafka `LogLoader`, KAFKA-3919.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Renames the directory of a log, also on a file system that cannot do that in one step."""
 
-from __future__ import annotations
-
 import errno
 
 from duolog_runtime.disk.files import Files

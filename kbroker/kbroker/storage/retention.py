@@ -5,8 +5,6 @@ The segments to delete are always the oldest ones, and end at or below the high 
 Source: Kafka `UnifiedLog.deleteOldSegments`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from duolog_protocol.tuples import NamedTuple

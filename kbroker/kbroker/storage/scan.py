@@ -5,8 +5,6 @@ are not read. A scan ends without an error at the first bytes that are not a com
 caller checks whether it has reached the expected end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ search compares the batch with the index entry, and a wrong index is rebuilt fro
 Source: Kafka `LogSegment`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A segment covers the offsets up to the base offset of the next one, even if comp
 its last records. The log decides which segments are deleted.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 

@@ -6,8 +6,6 @@ limit its work, the search trusts the header after `MAX_BATCHES_DECODED` batches
 and for records that it cannot decode. The returned offset can then be too low, but never too high.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -12,8 +12,6 @@ tell an interrupted truncation from a lost segment.
 Source: Kafka `UnifiedLog.truncateTo`, `UnifiedLog.truncateFullyAndStartAt`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import suppress

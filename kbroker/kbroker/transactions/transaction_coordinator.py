@@ -8,8 +8,6 @@ can refuse the markers of a former coordinator.
 Source: Kafka `TransactionCoordinator`, `TransactionStateManager`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -11,8 +11,6 @@ batch of an earlier transaction.
 Source: KIP-890, Kafka `AddPartitionsToTxnManager`, `VerificationGuard`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final

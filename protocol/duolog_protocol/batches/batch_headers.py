@@ -3,8 +3,6 @@
 The build compiles this module with mypyc. Source: Kafka `DefaultRecordBatch`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ offsets. A batch that is damaged, or unusual in any way, stays as it is.
 The build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

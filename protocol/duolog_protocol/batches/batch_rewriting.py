@@ -12,8 +12,6 @@ stores it as the base timestamp, so the timestamp delta of each record changes.
 Source: Kafka `MemoryRecords.filterTo`, KIP-534.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 from typing import Final

@@ -7,8 +7,6 @@ after each chunk, so that their caller can let other work run. They hold only a 
 bytes in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 

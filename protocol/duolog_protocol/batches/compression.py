@@ -7,8 +7,6 @@ Decompression needs memory for one chunk and for the window of the codec: at mos
 Source: KIP-110 and the stream formats that the Java client and librdkafka write.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator
 from enum import IntEnum

@@ -7,8 +7,6 @@ content is not verified, because the record batch has its own CRC.
 Source: LZ4 Frame Format Description 1.6.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

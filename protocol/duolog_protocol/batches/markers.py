@@ -9,8 +9,6 @@ its type:
 Source: Kafka `EndTransactionMarker`, `ControlRecordType`, KIP-98.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

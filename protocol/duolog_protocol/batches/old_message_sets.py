@@ -18,8 +18,6 @@ transaction markers are lost in the old formats.
 Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `RecordsUtil`.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator

@@ -10,8 +10,6 @@ and both refuse inconsistent lengths.
 Source: Kafka `DefaultRecord.readFrom`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .batch_headers import TIMESTAMP_TYPE_BIT, BatchHeader

@@ -4,8 +4,6 @@ The result is identical to that of `records.BatchBuilder`. It takes less time, b
 all records are joined once.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .batch_headers import TRANSACTIONAL_BIT

@@ -12,8 +12,6 @@ stops or returns None, and the module `record_columns` continues record by recor
 layout of Kafka's `DefaultRecord`.
 """
 
-from __future__ import annotations
-
 import struct
 from itertools import chain
 from typing import Any, Final

@@ -14,8 +14,6 @@ long other threads wait.
 Source: Kafka `DefaultRecord.readPartiallyFrom`, `MemoryRecords.filterTo`, `SkimpyOffsetMap`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:

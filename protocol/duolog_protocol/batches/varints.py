@@ -5,8 +5,6 @@ The functions here handle numbers of any size. Two other modules take shortcuts 
 the lookup table `VARINT`. Source: Kafka `ByteUtils`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

@@ -3,8 +3,6 @@
 The output of `--version` includes the result.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..compiled import is_compiled

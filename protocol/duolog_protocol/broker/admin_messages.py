@@ -8,7 +8,6 @@ fields. It has an API key of its own, because the native API with the key of Des
 supports only topics.
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from enum import IntEnum
 from typing import Annotated, Final
 

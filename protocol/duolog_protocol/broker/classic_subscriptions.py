@@ -18,8 +18,6 @@ Source: Kafka's `ConsumerProtocolSubscription.json`, `ConsumerProtocolAssignment
 `ConsumerProtocol`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

@@ -3,7 +3,6 @@
 Source: KIP-848, KIP-1082 (member ids of clients), KIP-1099 (member types).
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Callable
 from typing import Annotated, Final
 

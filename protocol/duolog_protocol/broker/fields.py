@@ -3,8 +3,6 @@
 Such bytes are the subscriptions of group members, and the records of internal topics.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 from ..errors import DecodeError

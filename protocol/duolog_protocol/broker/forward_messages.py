@@ -6,7 +6,6 @@ which its client is not authorized.
 Source: KIP-590 (Envelope).
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Annotated, Final
 
 from ..apis import AnyApi

@@ -5,7 +5,6 @@ each partition names its topic. Requests in older versions of Kafka's protocol a
 these messages. `error_code` fields are `KafkaErrorCode`s.
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -5,7 +5,6 @@ They serve both Kafka's protocol and duolog's native protocol.
 Source: KIP-140, KIP-290 (ACLs), KIP-546 (quotas), KIP-554 (credentials).
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Annotated, Final
 
 from ..tuples import NamedTuple

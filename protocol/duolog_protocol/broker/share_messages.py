@@ -3,7 +3,6 @@
 Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Iterable
 from typing import Annotated, Any, Final
 

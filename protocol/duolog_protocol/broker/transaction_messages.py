@@ -5,7 +5,6 @@ here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. 
 `broker_messages`.
 """
 
-# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Annotated, Final
 
 from ..apis import AnyApi

@@ -4,8 +4,6 @@ They carry feature levels (KIP-584), and let a broker check that the client has 
 cluster and broker (KIP-1242).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

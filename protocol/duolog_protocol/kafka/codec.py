@@ -9,8 +9,6 @@ all connections.
 Source: Kafka `RequestHeader`, `RequestContext`, `ApiVersionsRequest`; KIP-511.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Collection
 from typing import Any, Final, NoReturn

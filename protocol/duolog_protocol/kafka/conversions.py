@@ -5,8 +5,6 @@ Each conversion is a pure function. It raises `RefusedError` to answer a request
 without calling the handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, Final, Self

@@ -4,8 +4,6 @@ Kafka has no general error response, so each API declares its own. This module c
 after which Kafka's clients retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

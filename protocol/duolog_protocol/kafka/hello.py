@@ -4,8 +4,6 @@ With this module, a client can send that request without importing the general e
 protocol.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

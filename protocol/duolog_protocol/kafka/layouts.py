@@ -3,8 +3,6 @@
 The list is collected from the declarations of the APIs in the package `broker`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -29,8 +29,6 @@ i, offset l]]`, the message class has one flat list, whose elements have the fie
 and offset. `*partition [i]` does the same for a list of simple values.
 """
 
-from __future__ import annotations
-
 import re
 from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin

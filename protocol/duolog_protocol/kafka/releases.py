@@ -1,7 +1,5 @@
 """What each release of Apache Kafka offers to its clients, for a broker that is pinned to one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final

@@ -6,8 +6,6 @@ partitions of each topic. librdkafka rotates its list with each request, so a ne
 with the rotated previous list, block by block. The caches affect only the speed, never the result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache

@@ -8,8 +8,6 @@ Adjacent fields of fixed size, with the length or count that follows them, are d
 check also fails if a preceding string has declared a length beyond the end of the request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import repeat
 from struct import Struct, unpack_from

@@ -7,8 +7,6 @@ The function appends encoded pieces to a list. Adjacent fields of fixed size are
 `struct` call. Record batches are never copied: each one is a separate piece of the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from struct import Struct

@@ -5,8 +5,6 @@ Each frame is a signed length of 32 bits, followed by that many bytes of content
 This module neither copies nor decodes the content. The module `codec` decodes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

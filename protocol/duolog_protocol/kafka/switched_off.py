@@ -7,8 +7,6 @@ well-formed, and sends a constant response.
 Source: Kafka `ApiKeys.clientApis`, `DelegationTokenManager`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..tuples import NamedTuple

@@ -7,8 +7,6 @@ functions here adapt requests and responses to that version. The table `CONVERSI
 Source: Kafka `KafkaApis`, `AbstractResponse` and its subclasses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Helpers of the generated encoders and decoders: varints, tagged fields, topic ids, errors."""
 
-from __future__ import annotations
-
 import struct
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Collection, Sequence

@@ -6,8 +6,6 @@ correlation id. The module `duolog_protocol.apis` describes its layout.
 The build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from ..errors import DecodeError

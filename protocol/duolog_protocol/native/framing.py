@@ -4,8 +4,6 @@ The module `duolog_protocol.frames` describes their layout. The build compiles t
 mypyc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final

@@ -17,8 +17,6 @@ so allocation is bounded by the number of received bytes. Source: ZooKeeper `Bin
 `BinaryOutputArchive`, `zookeeper.jute`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

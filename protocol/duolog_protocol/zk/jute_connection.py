@@ -6,8 +6,6 @@ requests, and `jute_codec`, which encodes the replies. Source: ZooKeeper `Client
 `zookeeper.jute`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator

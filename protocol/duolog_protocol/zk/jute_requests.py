@@ -6,8 +6,6 @@ their default. As in Java, bytes after the last field are ignored. Every reader 
 for a body that does not match. Source: ZooKeeper `ZooDefs.OpCode`, `MultiOperationRecord`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Source: ZooKeeper `PathUtils.validatePath`. Java checks UTF-16 code units and re
 every character above U+FFFF is invalid there and here.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

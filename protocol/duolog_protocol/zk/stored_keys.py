@@ -3,8 +3,6 @@
 The command-line tool and the web console use it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

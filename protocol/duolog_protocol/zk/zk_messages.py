@@ -6,8 +6,6 @@ request objects. Every response and every watch event also carries a value calle
 last zxid that the server had processed when it created the message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

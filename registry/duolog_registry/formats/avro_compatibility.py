@@ -4,8 +4,6 @@ Source: "Schema Resolution" in Avro's specification. The verdicts and the names 
 are those of `SchemaCompatibility` in Apache Avro for Java.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Converts the logical types of Avro between their raw values and text."""
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from datetime import UTC, date, datetime, time, timedelta

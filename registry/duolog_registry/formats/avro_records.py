@@ -1,7 +1,5 @@
 """Converts Avro records between bytes and plain JSON. fastavro reads and writes the raw values."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

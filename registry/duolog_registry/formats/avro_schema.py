@@ -4,8 +4,6 @@ It provides its canonical text, checks its compatibility with another schema, an
 decodes records.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cached_property
 from typing import Any, Final, Self

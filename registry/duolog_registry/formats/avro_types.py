@@ -6,8 +6,6 @@ such violations. It tolerates them in schemas that are already stored or are imp
 must stay readable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ The comparison is structural, with the conventions of Confluent's strict policy:
 `format` is ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from fractions import Fraction
 from itertools import islice

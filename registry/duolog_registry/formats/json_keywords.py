@@ -5,8 +5,6 @@ replace those of the library `jsonschema`, which uses Python's regular expressio
 floats.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

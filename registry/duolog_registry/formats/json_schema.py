@@ -4,8 +4,6 @@ A `$ref` to another document can only name a schema that is stored in the regist
 this schema's references. No URL is ever fetched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Reads and writes the JSON of Avro schemas and JSON Schemas."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from decimal import Decimal

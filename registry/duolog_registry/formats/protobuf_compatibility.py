@@ -4,8 +4,6 @@ Source: "Updating A Message Type" in Protobuf's language guide. As in Confluent'
 package and the names of messages must also stay the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

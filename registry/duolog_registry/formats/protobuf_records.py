@@ -4,8 +4,6 @@ It renders messages that have no standard JSON form, and explains why a given JS
 fit a message type.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Source text is compiled with protoc.
 """
 
-from __future__ import annotations
-
 import base64
 import errno
 import importlib.util

@@ -1,7 +1,5 @@
 """Prints a Protobuf file descriptor as `.proto` source, for clients that need the text."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Limits the memory of the request bodies of all clients together."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

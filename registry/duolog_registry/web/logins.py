@@ -3,8 +3,6 @@
 The web server uses its own credentials only if it is anonymous: its users then do not log in.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Reads the parameters and bodies of requests. A wrong one raises an HTTP error that names it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from typing import Final

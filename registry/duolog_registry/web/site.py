@@ -3,8 +3,6 @@
 It refuses requests that a web page of another origin has caused, and answers errors in JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import ssl

@@ -16,8 +16,6 @@ can have several settings classes. The attribute `SUBJECTS` of the first one gro
 under headings, in `--help` and in the reference documentation; see the function `by_subject`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import ipaddress
 import os
@@ -32,7 +30,6 @@ from typing import (
     Union,
     get_args,
     get_origin,
-    get_type_hints,
     overload,
 )
 
@@ -479,18 +476,8 @@ def _settings(classes: tuple[type[Any], ...]) -> dict[str, Setting]:
             default = field.default
             if default is dataclasses.MISSING and field.default_factory is not dataclasses.MISSING:
                 default = field.default_factory()
-            settings[name] = _setting(name, field.name, _hint(each, field), default)
+            settings[name] = _setting(name, field.name, field.type, default)
     return settings
-
-
-def _hint(owner: type[Any], field: dataclasses.Field[Any]) -> Any:
-    """Return the type of a field. Evaluating the annotations of all fields would delay a start."""
-    plain: dict[Any, type] = {"int": int, "float": float, "bool": bool, "str": str}
-    if field.type in plain:
-        return plain[field.type]
-    module = next(each for each in owner.__mro__ if field.name in each.__annotations__).__module__
-    alone = types.SimpleNamespace(__annotations__={field.name: field.type})
-    return get_type_hints(alone, vars(sys.modules[module]))[field.name]
 
 
 def _setting(name: str, field: str, hint: Any, default: Any) -> Setting:

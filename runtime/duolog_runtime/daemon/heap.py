@@ -13,8 +13,6 @@ steps. Freezing would keep those forever, so it follows only a full collection t
 as short, because it skips the frozen objects.
 """
 
-from __future__ import annotations
-
 import _thread
 import gc
 import itertools

@@ -12,8 +12,6 @@ Handlers run in the event loop and must not block. A handler that needs the disk
 response later, with the callback `respond`, before the time limit of the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ipaddress

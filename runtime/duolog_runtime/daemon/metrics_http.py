@@ -5,8 +5,6 @@ The text is generated in pieces, so that a broker with tens of thousands of numb
 clients between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from http import HTTPStatus
 from math import isnan

@@ -3,8 +3,6 @@
 Otherwise the output could be cut off silently when `PYTHONUNBUFFERED` is set.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 

@@ -6,8 +6,6 @@ daemon in order. No asyncio task continues after that. The start message is a li
 stdout, which tells the parent process the daemon's addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -10,8 +10,6 @@ If the executor's thread and the event loop are both idle, a job costs one wake-
 once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -15,8 +15,6 @@ it.
 Source: PostgreSQL's virtual file descriptors (`fd.c`).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -19,8 +19,6 @@ callers on all systems: never rename onto an open file, never rename a directory
 files, and close a deleted file before its name is used again or its directory is removed.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator, Sequence

@@ -7,8 +7,6 @@ task and starts at once. A caller that may block can run the same generator in i
 the function `run_now`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, NamedTuple

@@ -10,8 +10,6 @@ loop uvloop matter here: the low-water mark of its write buffer is 16 bytes unle
 `get_buffer` must never return an empty buffer, and written buffers are kept and not copied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ uvloop closes the connection instead. It hands the exception to `connection_lost
 `get_buffer`, which it discards (`handles/stream.pyx`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Final

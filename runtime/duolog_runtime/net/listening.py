@@ -10,8 +10,6 @@ open without an owner: the client waits until the garbage collector closes it. `
 problem matters only if the process keeps running after it has closed the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

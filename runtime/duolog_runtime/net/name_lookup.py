@@ -8,8 +8,6 @@ one lookup, on a thread of its own.
 A daemon also remembers each name's last addresses, so that a failover needs no name server.
 """
 
-from __future__ import annotations
-
 import _socket
 import asyncio
 import errno

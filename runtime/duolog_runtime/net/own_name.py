@@ -4,8 +4,6 @@ Kafka advertises the canonical name for a listener without a host, because the s
 resolves only inside that pod. A process looks the name up once, so all its listeners agree on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -8,8 +8,6 @@ An owner looks at the counters only when a wait has become long, so quick reques
 Limits for a result, such as `delivery_timeout_ms`, and those of sessions do not use this rule.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ arriving, or a request ahead gets its response. "Ahead" means sent before the fi
 the three has an end, so other traffic cannot keep an unanswered request alive for ever.
 """
 
-from __future__ import annotations
-
 from ..system import acknowledged_bytes
 from .connection import ClientLink
 from .progress import TransferProgress, undelivered_bytes

@@ -5,8 +5,6 @@ the SASL session expires. On a connection with duolog's own (native) protocol, o
 continue during that new login.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ Only servers import this module, because the client alone doesn't depend on `cry
 Source: RFC 5280, 4.1.2.5 and 4.2.1.12; RFC 6125, 6.4.4.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

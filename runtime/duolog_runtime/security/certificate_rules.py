@@ -7,8 +7,6 @@ peer that trusts only a root authority needs the intermediate certificates from 
 Source: RFC 5280, 4.1.2.5 and 4.2.1.12; RFC 6125, 6.4; Kafka `SslFactory.validateReconfiguration`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

@@ -6,8 +6,6 @@ use of the common name.
 Source: RFC 6125, 6.4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from ipaddress import ip_address
 

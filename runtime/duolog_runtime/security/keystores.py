@@ -8,8 +8,6 @@ it.
 Source: `sun.security.provider.JavaKeyStore` and `KeyProtector`; RFC 7292.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os

@@ -7,8 +7,6 @@ the store.
 Source: RFC 7292, RFC 8018 (PBES2), `sun.security.pkcs12.PKCS12KeyStore`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import Final

@@ -5,8 +5,6 @@ As in Kafka, names and passwords are UTF-8 without SASLprep, and SCRAM has no ch
 Source: RFC 4616 (PLAIN), RFC 5802 (SCRAM), RFC 7628 (OAUTHBEARER).
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac
@@ -21,6 +19,8 @@ from typing import Final, Protocol
 
 from duolog_protocol.errors import AuthenticationFailedError, ConnectionLostError
 
+from .token_provider import TokenProvider
+
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 MECHANISMS: Final = ("PLAIN", *SCRAM_HASHES, "OAUTHBEARER")
 ITERATIONS: Final = range(4096, 16_385)
@@ -31,13 +31,6 @@ _CHALLENGE: Final = re.compile(
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 """Sends a token to the broker and returns the broker's token."""
-
-
-class TokenProvider(Protocol):
-    """Source of OAuth tokens, as in aiokafka. A method `extensions` may return a dict (KIP-342)."""
-
-    def token(self) -> Awaitable[str] | str:
-        """Return a valid token. Each login calls this method."""
 
 
 class Mechanism(Protocol):

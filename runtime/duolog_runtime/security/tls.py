@@ -20,8 +20,6 @@ that of the socket's transport and counts encrypted bytes. This module has no ti
 handshake: the owner of the link aborts the link if the handshake takes too long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -11,8 +11,6 @@ certificate authorities creates a new context, so no older session can be resume
 session began.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

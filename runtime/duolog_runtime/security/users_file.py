@@ -3,8 +3,6 @@
 Both daemons use it. An error names the number of the line, but never shows its content.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -3,8 +3,6 @@
 Error messages use that origin to tell the user where to correct the setting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, MutableMapping
 from typing import Final
 

@@ -7,8 +7,6 @@ Source: `java.io.StreamTokenizer` as `sun.security.provider.ConfigFile` and Kafk
 set it up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

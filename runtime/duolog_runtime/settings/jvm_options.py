@@ -1,7 +1,5 @@
 """Reads the system properties that Kafka's and ZooKeeper's scripts would pass to the JVM."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

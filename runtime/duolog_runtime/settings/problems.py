@@ -1,7 +1,5 @@
 """The kinds of errors in settings and arguments, and a list that reports several at once."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Sequence
 from types import TracebackType

@@ -4,8 +4,6 @@ Source: `java.util.Properties.load`. Unlike Java, this module reads UTF-8 instea
 ignores blanks after the backslash that continues an unfinished `sasl.jaas.config`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

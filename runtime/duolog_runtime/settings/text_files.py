@@ -1,7 +1,5 @@
 """Reads small text files in UTF-8, with or without a byte-order mark."""
 
-from __future__ import annotations
-
 import io
 from typing import Final
 

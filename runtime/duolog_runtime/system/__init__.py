@@ -7,8 +7,6 @@ Python offers too little.
 It imports no other folder of the runtime.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Moves a process into the background, where it outlives its terminal. Windows cannot do that."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

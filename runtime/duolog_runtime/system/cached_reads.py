@@ -5,8 +5,6 @@ this machine has the call. Without it, every fetch from a file would need the di
 costs consumers 13 to 21 % of their rate.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads single keys from the terminal, without waiting for Enter."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Notices the end of the *owner*: the process that has started this one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

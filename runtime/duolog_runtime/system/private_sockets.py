@@ -8,8 +8,6 @@ server that has ended.
 The calling side imports little, and uses no function that a test is likely to mock.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

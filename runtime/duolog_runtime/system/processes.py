@@ -5,8 +5,6 @@ POSIX, and a job object on Windows. `start_daemon` starts a server. `start_piped
 that reads requests from stdin, and ends by itself when that closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -5,8 +5,6 @@ such as pex build at run time. It adds no working directory. This module uses no
 test is likely to mock.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Signals, as far as a system has them. Callers name them, because Windows lacks most."""
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]
 import _thread
 import asyncio

@@ -3,8 +3,6 @@
 gevent, pyfakefs and mocks do that. This module calls only Python's low-level modules.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 

@@ -5,8 +5,6 @@ python -m tests.compat.applications [flink] [streams] [patroni] [kafka-ui] [kafk
 The last two make the calls of Kafka UI, without a kill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -4,8 +4,6 @@ The primary must keep its role when zkserver's leader is killed. When the primar
 session must expire, and the replica must take over with every acknowledged row.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

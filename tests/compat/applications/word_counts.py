@@ -5,8 +5,6 @@ are killed in turn, and then the program fails. A reader with `read_committed` m
 1, 2, 3, ... of each word, each count once, also while the killed server is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Run MirrorMaker 2 and Kafka Connect as the documents describe. Needs Java and Maven."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

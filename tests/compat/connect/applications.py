@@ -1,7 +1,5 @@
 """A producer and consumer groups that move between clusters, and record what they see."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import Counter

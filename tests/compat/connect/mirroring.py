@@ -1,7 +1,5 @@
 """The procedures of `docs/operate/mirroring.md`, with the files of `deploy/mirror`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Fetch and start the programs of Kafka Connect, and wait for their effects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path

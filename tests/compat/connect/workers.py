@@ -1,7 +1,5 @@
 """The example in `examples/connect`: two workers copy a file, and one of them is killed."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from contextlib import ExitStack, chdir

@@ -11,8 +11,6 @@ if another one fails. Clients are fetched into `.kafka-clients` on first use. A 
 be fetched is reported as not run.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """The clients under test: how each is fetched and built, and the command that runs its program."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

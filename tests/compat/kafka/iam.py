@@ -5,8 +5,6 @@ rejected with a wrong secret, a denied topic and an expired signature. The progr
 cluster's made-up keys, and AWS_EC2_METADATA_DISABLED. The client `moto` is a whole pytest suite.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Runs a suite that already uses AWS, with a region and a certificate authority of its own."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 import tempfile

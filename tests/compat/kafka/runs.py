@@ -1,7 +1,5 @@
 """Run the program of a client against a broker and collect the outcome of each scenario."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple

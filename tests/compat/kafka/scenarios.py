@@ -3,8 +3,6 @@
 Each program does exactly what the title of a scenario says, so that the clients can be compared.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

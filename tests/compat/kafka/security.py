@@ -1,7 +1,5 @@
 """A secured broker, the logins of the scenarios `security-*`, and Kafka's tools for its access."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -4,8 +4,6 @@ Its topic has gaps before, between and after the records 0 and 1. The record 2 c
 client has waited at the last gap for a while, so a client that repeats records fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

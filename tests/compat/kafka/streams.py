@@ -5,8 +5,6 @@ process has an empty state directory, so it restores the counts from the changel
 with `read_committed` must get the counts 1, 2, 3, ... of each word, each count once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tempfile

@@ -1,7 +1,5 @@
 """The page of tested clients and their exceptions, as Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The page about Kafka's clients never claims more than was run."""
 
-from __future__ import annotations
-
 from .clients import Client
 from .runs import Outcome, Run
 from .scenarios import NAMES

@@ -3,8 +3,6 @@
 The Java classes are those that the scripts in Kafka's `bin` start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

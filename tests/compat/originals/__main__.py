@@ -3,8 +3,6 @@
 Each setup starts three nodes. Kafka 3.9 runs on ZooKeeper 3.8, and Kafka 4.4 with KRaft.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """Kill leaders and the registry under load, and check that nothing is lost or doubled."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

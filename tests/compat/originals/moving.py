@@ -1,7 +1,5 @@
 """Move the example of event sourcing and its schemas to Apache Kafka, as `mirroring.md` says."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

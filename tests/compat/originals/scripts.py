@@ -1,7 +1,5 @@
 """Checks that the transcript of Kafka's scripts is what Apache Kafka prints."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs the reading commands and pages without rights, and with one API hidden at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

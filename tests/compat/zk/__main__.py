@@ -6,8 +6,6 @@
 kazoo's test suite has its own command, `python -m tests.compat.zk.kazoo`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Final

@@ -7,8 +7,6 @@ repeated twice, both as in Curator's own build. All classes but those in `EXCEPT
 pass.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -9,8 +9,6 @@ its exact output. A `console` block contains both; its commands start with `$`. 
 and skipped.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

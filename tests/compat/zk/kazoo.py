@@ -14,8 +14,6 @@ reason for each. A failed test is repeated alone, because the suite has race con
 results are reported. The suite runs in its own environment, `.venv-kazoo`, created on first use.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -7,8 +7,6 @@ stops. This module returns one standalone server or an ensemble, with the settin
 harness. It runs in the environment that contains kazoo.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -7,8 +7,6 @@ each kill, `zkserver import` reads its files, and Apache ZooKeeper starts on the
 servers must then return the same data, stat and ACL for each node.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

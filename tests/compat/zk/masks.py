@@ -11,8 +11,6 @@
 | omitted | blank lines, durations, the debug log of the C client, messages about Java's logging |
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Iterator, Sequence

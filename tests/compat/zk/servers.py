@@ -4,8 +4,6 @@ Both get equal settings, and run standalone or as an ensemble. This module and t
 harness that it uses need only the standard library, because they also run in kazoo's environment.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each command is followed by a marker: a command with a known output. All output 
 marker belongs to the first command. The two shells need different markers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -3,8 +3,6 @@
 `make zookeeper-tools` runs the examples, because they need clients in other languages.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 The tests are skipped if kazoo is not installed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

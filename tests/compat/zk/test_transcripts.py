@@ -1,7 +1,5 @@
 """The parts of the transcript test: the syntax of scripts, and the masks."""
 
-from __future__ import annotations
-
 import pytest
 
 from .masks import Masks

@@ -18,8 +18,6 @@ Each script gets a new server. After masking (see `masks`), the transcripts of b
 equal; otherwise the exit status is 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import re

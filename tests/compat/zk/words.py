@@ -10,8 +10,6 @@ Exit status: 1 if there is any other difference, 2 without Apache ZooKeeper. Its
 jars of Jetty and of the servlet API.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -7,8 +7,6 @@ was killed (`version-2/`), and `expected.json`: the tree as the server returned 
 before, the sessions that were open, and what clients cannot see (containers and TTLs).
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

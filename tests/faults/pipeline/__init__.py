@@ -6,8 +6,6 @@ the output with the same number. It commits its offsets in the same transaction.
 reads the records again. `Transform.java` repeats the constants below.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 INPUT: Final = "input"

@@ -7,8 +7,6 @@ The exit status is 0 if the output has each input exactly once. After a failure,
 logs are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -4,8 +4,6 @@ The inputs of each partition are the numbers 0, 1, 2, ..., so the outputs must b
 this order.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -6,8 +6,6 @@ It removes brokers when all of them are unreachable, which `metadata.recovery.st
 It also removes a broker that is missing in the metadata; then this program asks for a restart.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

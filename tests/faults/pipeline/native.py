@@ -1,7 +1,5 @@
 """The program of the pipeline with duolog's own client."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

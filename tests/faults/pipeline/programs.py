@@ -1,7 +1,5 @@
 """The processes of the pipeline's programs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

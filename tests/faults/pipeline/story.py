@@ -5,8 +5,6 @@ must catch up and every program must commit new records. At the end, another cli
 output again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

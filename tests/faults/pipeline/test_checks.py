@@ -1,7 +1,5 @@
 """The check of the pipeline accepts only an output that has each input exactly once."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

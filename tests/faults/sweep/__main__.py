@@ -4,8 +4,6 @@ The brokers are those of the Python that runs this module, so the `.venv` of ano
 that release.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import re

@@ -8,8 +8,6 @@ Clients have rare races, and a busy machine adds delays. So a case that has fail
 harm to data is repeated alone afterwards, and counts only if it goes wrong again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

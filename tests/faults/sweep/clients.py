@@ -1,7 +1,5 @@
 """The clients of the sweep, and the processes that run their programs."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The faults that can hit each request, all of which can happen on a healthy cluster."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from duolog_cluster.testing.faults.exchange import SeenRequest

@@ -5,8 +5,6 @@ or the topic of these producers, perhaps disturbs the cluster, and lets them sen
 No client may fail, hang, lose a record or duplicate one, except for the bugs in the module `known`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """Counts the requests of a program, and injects the fault of its case at the chosen one."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -5,8 +5,6 @@ brokers have answered all requests, with no error but the one that the bug itsel
 `test_known_bugs.py` plants broker bugs with the same symptoms, which must still be reported.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple

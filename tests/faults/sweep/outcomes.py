@@ -1,7 +1,5 @@
 """Judges a run of a program, by comparing what its client reported with what a reader gets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from enum import Enum

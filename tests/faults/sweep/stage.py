@@ -1,7 +1,5 @@
 """The cluster of a check, which runs programs and reads what they have stored."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -4,8 +4,6 @@ The exit status is 1 if a case has a violation. The client and the servers are t
 that runs this module, so the `.venv` of another checkout tests that release.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -4,8 +4,6 @@ The faults hit the broker that executes it. Each program compares what its `Admi
 final state: a success has happened, and an error that is marked `definite` has not.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -19,8 +19,6 @@ It also has one or more effects:
     pause       that broker is paused until its session has expired
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

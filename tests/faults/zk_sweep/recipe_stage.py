@@ -1,7 +1,5 @@
 """Runs the program of a recipe with two clients, and checks that it leaves no ephemeral znode."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """A short, correct program for each recipe, which checks the promises of that recipe."""
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import gather
 from contextlib import suppress

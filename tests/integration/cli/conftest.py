@@ -1,7 +1,5 @@
 """Fixtures for the tests of the command."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A user who starts clusters in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

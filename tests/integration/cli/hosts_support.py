@@ -5,8 +5,6 @@
 It must run in its own mount and network namespaces, where it replaces /etc/hosts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

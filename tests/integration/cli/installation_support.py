@@ -1,7 +1,5 @@
 """Runs a command of a new user."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

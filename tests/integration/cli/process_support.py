@@ -1,7 +1,5 @@
 """The `duolog` command, run as a process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The `duolog` command, run in the process of the test."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import sys

@@ -1,7 +1,5 @@
 """`duolog cluster` and the methods of `Cluster` for replicas, while brokers fail."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -3,8 +3,6 @@
 Tests that need a separate process (Ctrl-C, a terminal) are in `test_processes` and `test_up`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

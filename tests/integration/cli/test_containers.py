@@ -1,7 +1,5 @@
 """Containers reach `duolog up`. A second network namespace plays the container."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

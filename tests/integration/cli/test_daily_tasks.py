@@ -1,7 +1,5 @@
 """Tasks that users of other command-line tools ask for."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The checks of `make run` succeed without faults, and fail on every kind of fault."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

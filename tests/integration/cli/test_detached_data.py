@@ -1,7 +1,5 @@
 """`duolog up --detach` never abandons or mixes data."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Every reader of a range returns the same records from the same awkward topics."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import AsyncExitStack, suppress

@@ -1,7 +1,5 @@
 """The settings of Kafka, ZooKeeper and their images are converted, reported or refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """`duolog group`, `duolog consume --group` and `duolog topic alter`, against a real broker."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

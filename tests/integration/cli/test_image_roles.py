@@ -1,7 +1,5 @@
 """The image knows its role and its family from its variables, and names them in errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

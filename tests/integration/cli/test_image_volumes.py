@@ -1,7 +1,5 @@
 """The image keeps its data in the user's volume. Folders play the volumes here."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -3,8 +3,6 @@
 The wheel is built from the source distribution, so this tests both.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Ctrl-C ends every command at once, and no daemon outlives `duolog up`."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

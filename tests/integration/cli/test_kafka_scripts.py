@@ -1,7 +1,5 @@
 """The image's scripts print what those of Apache Kafka print."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

@@ -1,7 +1,5 @@
 """The daemons as processes: errors for wrong usage, and clean stops."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import signal

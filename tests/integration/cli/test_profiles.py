@@ -1,7 +1,5 @@
 """Profiles, and the syntax of times."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """`duolog run`, `duolog fault` and `duolog server` as processes."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Each source of security settings takes effect or stops the start, whatever the command."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import nullcontext

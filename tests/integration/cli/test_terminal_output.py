@@ -1,7 +1,5 @@
 """No command sends a control character of a name, or a password, to a terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """`duolog top` against a real broker, without and with a terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

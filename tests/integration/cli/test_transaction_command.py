@@ -1,7 +1,5 @@
 """`duolog transaction` and `duolog consume --isolation-level`, against a real broker."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

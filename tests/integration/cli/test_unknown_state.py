@@ -1,7 +1,5 @@
 """What a server denies or lacks is unknown, not a failure. See also `make apache-servers`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """`duolog up` and other long-running subcommands: addresses, signals, ended servers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

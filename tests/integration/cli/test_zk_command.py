@@ -1,7 +1,5 @@
 """Every subcommand of `duolog zk` on a real server: its text, its JSON output and its errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """`duolog zk status` for ensembles in different states, and for servers that are no ensemble."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

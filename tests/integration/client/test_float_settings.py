@@ -1,7 +1,5 @@
 """A program can write a whole number as a float, such as `50e6`."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs the console examples of a document with real processes, on free ports."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The examples in `backup.md` run as printed, on free ports of this machine."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

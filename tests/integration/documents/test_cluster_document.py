@@ -4,8 +4,6 @@ A cluster in this process takes the place of the containers. `tests/deploy/check
 the Docker commands on an engine.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

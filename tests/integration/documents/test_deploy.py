@@ -1,7 +1,5 @@
 """The Grafana board, the rules and the documents name only metrics that the daemons export."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The examples in the documents run as printed."""
 
-from __future__ import annotations
-
 import asyncio
 import fnmatch
 import queue

@@ -1,7 +1,5 @@
 """The examples in the guides to an ensemble run as printed, on free ports of this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The pages that introduce a folder. `make walkthrough` follows the main README."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

@@ -1,7 +1,5 @@
 """The generated pages of docs/reference are current, and nothing gets there undescribed."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from dataclasses import dataclass

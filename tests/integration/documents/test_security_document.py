@@ -1,7 +1,5 @@
 """`duolog up --secure`, the commands for access, and the examples of docs/operate/security.md."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

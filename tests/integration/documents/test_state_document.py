@@ -1,7 +1,5 @@
 """The examples of docs/python/state.md do what the page says."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

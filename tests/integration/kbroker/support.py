@@ -1,7 +1,5 @@
 """Raw connections to a broker, and the values in its logs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`Admin` against a broker in the test's process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -3,8 +3,6 @@
 `duolog_runtime.daemon.heap` has the reason.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Consumers that share a group, on a broker in the test's process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Tools that compare replicas use the replica id -2, which followers answer too."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's clients for Python use the broker unchanged; `make kafka-clients` runs more of them."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

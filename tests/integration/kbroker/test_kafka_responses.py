@@ -1,7 +1,5 @@
 """Responses in Kafka's protocol with the same details as from Apache Kafka 3.9."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

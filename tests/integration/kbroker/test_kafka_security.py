@@ -1,7 +1,5 @@
 """Brokers that Kafka's settings secure: who can act as a broker, log in, or reach the metadata."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import asynccontextmanager, nullcontext

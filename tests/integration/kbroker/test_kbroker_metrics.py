@@ -1,7 +1,5 @@
 """The metrics of a running broker, with values that follow from what its clients did."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

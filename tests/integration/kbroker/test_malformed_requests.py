@@ -4,8 +4,6 @@ Every API and version that the broker announces gets invalid requests, each over
 The connection is closed or gets an error, and another client produces and fetches meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator

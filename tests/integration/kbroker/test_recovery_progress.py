@@ -1,7 +1,5 @@
 """A broker that opens its logs reports its progress, and answers the liveness probe."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

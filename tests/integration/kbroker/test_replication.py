@@ -1,7 +1,5 @@
 """Three brokers with replicated topics: no acknowledged record is lost when brokers fail."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """duolog's clients and the brokers' own connections, in secured clusters."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.one_loop
 NUMBERS = [
     each.name
     for each in fields(BrokerConfig)
-    if each.type in ("int", "float") and not each.name.endswith("port")
+    if each.type in (int, float) and not each.name.endswith("port")
 ]
 LIMITS = [-(2**63), -1, 0, 1, 4, 14, 1024, 6000, 10_922, 1_048_588, 1_800_000, 100 << 20]
 LIMITS += [2**31 - 1, 2**63 - 1]

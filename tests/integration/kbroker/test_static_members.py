@@ -1,7 +1,5 @@
 """A rolling restart of static members, with duolog's client, aiokafka and librdkafka."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

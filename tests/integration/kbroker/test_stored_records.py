@@ -1,7 +1,5 @@
 """Kafka's clients can read what a broker has accepted, and no batch keeps other clients waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import struct

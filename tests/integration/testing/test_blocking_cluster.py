@@ -1,7 +1,5 @@
 """A cluster on threads of its own, used by programs that block, with the faults that it offers."""
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

@@ -1,7 +1,5 @@
 """A whole cluster inside the test's process, with real sockets and files, and restarted servers."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

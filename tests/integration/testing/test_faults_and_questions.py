@@ -1,7 +1,5 @@
 """The faults and the questions of a cluster, in this process and in a child process."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

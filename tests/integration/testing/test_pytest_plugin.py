@@ -1,7 +1,5 @@
 """The pytest fixtures, in a separate run of pytest as a user has it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """ZooKeeper's client protocol on a whole server with its real log and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

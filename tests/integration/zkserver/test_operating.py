@@ -3,8 +3,6 @@
 The expected formats are those of Apache ZooKeeper 3.8.0, as `tests.compat.zk.words` prints them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A whole server with TLS, client certificates and SASL passwords."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

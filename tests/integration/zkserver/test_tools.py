@@ -1,7 +1,5 @@
 """The offline tools as commands: a server serves an import, and the document's examples run."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """An ensemble of zkserver processes: start, failures, restarts, and reuse of its data."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Clients of an ensemble whose servers are killed: sessions, watches, writes and a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

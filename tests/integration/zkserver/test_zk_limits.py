@@ -1,7 +1,5 @@
 """Nodes and transactions as large as `jute_max_frame_bytes` allows, on real servers."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

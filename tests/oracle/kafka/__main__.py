@@ -1,7 +1,5 @@
 """Run random programs on kbroker and Apache Kafka, and compare the responses."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

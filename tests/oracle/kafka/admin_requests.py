@@ -1,7 +1,5 @@
 """Random requests for topics, settings and the cluster."""
 
-from __future__ import annotations
-
 from .draft import WAIT_MS, Draft, new_topic, request, settings, topic_id
 from .servers import BROKER_ID
 from .steps import INT32_MAX, INT64_MAX, Step

@@ -1,7 +1,5 @@
 """Valid and invalid record batches. aiokafka writes and reads them."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import time

@@ -1,7 +1,5 @@
 """The programs for three brokers: random ones for each state, and stories between the states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

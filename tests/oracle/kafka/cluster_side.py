@@ -4,8 +4,6 @@ Broker 1 always runs, and gets each request that needs no coordinator. It leads 
 which random programs write.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Programs that stop and start brokers. Each continues with the cluster that the last one left."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

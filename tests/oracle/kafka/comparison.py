@@ -1,7 +1,5 @@
 """Run programs on kbroker and on Kafka, judge the results, and shrink a program that fails."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

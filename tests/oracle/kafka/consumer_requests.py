@@ -4,8 +4,6 @@ All members ask for the assignor `range`, whose result does not depend on hash t
 has a valid regular expression, because Kafka resolves it in the background.
 """
 
-from __future__ import annotations
-
 from .draft import SET_UPS, WEIGHTS, Draft, request, settings, topic_id
 from .group_requests import LONG_MS, Subscription, offsets
 from .steps import INT32_MAX, Learned, Step

@@ -1,7 +1,5 @@
 """Random requests that write and read records."""
 
-from __future__ import annotations
-
 from .batches import FLAWS, Batch
 from .draft import WAIT_MS, Draft, request, topic_id
 from .steps import HOUR_MS, INT32_MAX, INT64_MAX, PAST_MS, Learned, Step

@@ -3,8 +3,6 @@
 To cover another API, write a function with `@request` in a module `*_requests.py`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Known faults of release 0.2.0. Finding them shows that the programs can find such faults."""
 
-from __future__ import annotations
-
 import re
 
 from .comparison import Verdict

@@ -4,8 +4,6 @@ A group has at most two members, and they prefer the same protocol. Otherwise Ka
 next leader or the protocol by the order of a hash table.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The guide's table is the list of exceptions and has their reasons. Each function
 row, and accepts no more than that row says.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import product
 from pathlib import Path

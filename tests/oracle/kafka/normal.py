@@ -1,7 +1,5 @@
 """Make responses comparable: replace ids, addresses and times, and find the fields that differ."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

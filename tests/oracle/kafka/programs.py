@@ -1,7 +1,5 @@
 """Seeded random programs. Each has one subject, which decides how frequent each API is."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Read partition 0 of a topic with real consumers, up to the record with the value LAST."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

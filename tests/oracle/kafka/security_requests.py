@@ -3,8 +3,6 @@
 An ACL names a user or a resource of its own program, so it has no effect on other programs.
 """
 
-from __future__ import annotations
-
 from .draft import Draft, request
 from .steps import Step
 

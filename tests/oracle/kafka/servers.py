@@ -1,7 +1,5 @@
 """Start Apache Kafka and kbroker, one or three brokers each, with equal settings."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

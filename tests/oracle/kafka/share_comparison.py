@@ -1,7 +1,5 @@
 """Run each share program with each client on both clusters, and compare what they saw."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack

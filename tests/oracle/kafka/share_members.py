@@ -1,7 +1,5 @@
 """The share consumers of Java, confluent-kafka and duolog behind one interface."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Small applications of share groups. Each returns counts that don't depend on timing."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections import Counter

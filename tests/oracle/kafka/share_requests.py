@@ -5,8 +5,6 @@ the group `@q` loaded for the whole program. Each other session has one partitio
 division of `max_records` among several is not specified. Administrators change the group `@idle`.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from .batches import Batch

@@ -1,7 +1,5 @@
 """The values that programs learn from the responses of share groups, and their normal form."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.error_codes import KafkaErrorCode as Code

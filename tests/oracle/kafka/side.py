@@ -4,8 +4,6 @@ Kafka answers some requests before they have their whole effect. The run then as
 the effect is visible. These additional requests are neither compared nor counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

@@ -5,8 +5,6 @@ program too. Each run replaces `@` in texts by its own prefix of names, `%` by t
 users, and each `Learned` value by what the broker has answered before.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable

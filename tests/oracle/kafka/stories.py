@@ -1,7 +1,5 @@
 """Short programs for what random requests do not reach: timers, the cleaner, large requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .batches import FLAWS, GZIP, Batch, decoded

@@ -1,7 +1,5 @@
 """Answers of Apache Kafka 4.4 that the comparison has found. These tests need no Java."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 
 import pytest

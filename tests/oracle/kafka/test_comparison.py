@@ -1,7 +1,5 @@
 """The comparison itself, without Java: coverage, exceptions, and a planted difference."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Random requests of idempotent and transactional producers."""
 
-from __future__ import annotations
-
 from .draft import Draft, request
 from .group_requests import GROUPS, MEMBERS, member, offsets
 from .steps import HOUR_MS, INT64_MAX, UNKNOWN_PRODUCER, Learned, Step

@@ -3,8 +3,6 @@
 If it lacks an API or its newest version, it gets Kafka's definition from `tests/data`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import warnings

@@ -7,8 +7,6 @@
 To add a release, put it into `apache.py` and record again.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """Starts one broker of a release of Apache Kafka, with the release's default features."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asks a broker which API versions, features and settings it offers, and how it rejects others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

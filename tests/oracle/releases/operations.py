@@ -1,7 +1,5 @@
 """Operations of confluent-kafka that depend on the release of the broker."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from contextlib import closing
 

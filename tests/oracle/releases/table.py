@@ -1,7 +1,5 @@
 """Turns the answers of Apache's brokers into the module `release_table`."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Any
 

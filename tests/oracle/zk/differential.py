@@ -9,8 +9,6 @@ normalized (`normal`). If `known.KNOWN_DIFFERENCES` does not explain a differenc
 program that still shows it is printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -4,8 +4,6 @@ It has no session logic, no watch manager and no retries, because tests compare 
 and events on a connection. It shares no code with `duolog_protocol`.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections import deque

@@ -4,8 +4,6 @@ Every other difference fails the test. `NOT_GENERATED` lists what the programs n
 servers could not be compared afterwards.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ type i32}`, a body, and the byte 0x42. Zeros follow the last transaction. zkserv
 code reads its log.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from pathlib import Path

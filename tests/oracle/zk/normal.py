@@ -7,8 +7,6 @@ passwords    removed, except for a password of zeros
 names        children and ephemerals are sorted
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_right, insort
 from typing import Any, Final, NamedTuple

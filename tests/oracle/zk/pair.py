@@ -1,7 +1,5 @@
 """Run the same programs on two servers in lockstep, and compare all replies and events."""
 
-from __future__ import annotations
-
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator

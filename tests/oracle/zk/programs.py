@@ -7,8 +7,6 @@ are identified by their slot. One seed determines the whole program.
 `known.NOT_GENERATED` lists what programs never do, with the reasons.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from typing import Any, Final, NamedTuple

@@ -10,8 +10,6 @@ with requests in flight, and resumes, closes, or expires sessions. The server is
 `checkers.zk_faults` in the recorded history; the checker must find each of them.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

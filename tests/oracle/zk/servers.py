@@ -1,7 +1,5 @@
 """Start Apache ZooKeeper and zkserver with the settings of the comparison."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

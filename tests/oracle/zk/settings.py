@@ -1,7 +1,5 @@
 """Settings for both servers, so that all differences are differences of behaviour."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Final

@@ -4,8 +4,6 @@
 batch is one step, or several adjacent requests of one slot that may be pipelined.
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Convert the requests and received frames of one client into records of a history, without I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

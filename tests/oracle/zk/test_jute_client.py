@@ -1,7 +1,5 @@
 """The encoding of the oracle's client, checked with bytes of a real Apache ZooKeeper 3.8.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests import jute_support as jute

@@ -1,7 +1,5 @@
 """Short versions of the differential test and of the recorder; `make` runs the long ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ This module does no I/O and uses no threads: the recorder sends the operations t
 one in the same process. Every write has unique data, so that it can be recognized.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from typing import Any, Final

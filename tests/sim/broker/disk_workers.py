@@ -1,7 +1,5 @@
 """The threads of a log directory, whose jobs a simulation runs in a random order."""
 
-from __future__ import annotations
-
 import random
 
 from duolog_runtime.disk.executor import InlineDisk

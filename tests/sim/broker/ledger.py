@@ -11,8 +11,6 @@ CompactedIsUnique     below the end of a complete compaction, each key has one r
 StartNeverInvented    the log starts no higher than the records were deleted
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 

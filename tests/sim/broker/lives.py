@@ -6,8 +6,6 @@ run of the broker ends with a power loss (often just before or after a sync), a 
 stop. A subclass defines what happens during a run, and what is checked after the next start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Planted bugs that acknowledge records which a follower has not stored."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.replication.fetches.follower_fetches import FollowerFetches

@@ -4,8 +4,6 @@ One history has transactions, elections, truncations and three checkpoints. Its 
 the n-th change of a file. The recovered log must equal one that got its batches without any fault.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

@@ -11,8 +11,6 @@ These invariants are checked after each start and while reading, with those of `
     SyncNeverRetried      a file is not used after its sync has failed
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from functools import partial

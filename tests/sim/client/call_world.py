@@ -11,8 +11,6 @@ A second member comes and goes, and a transactional producer writes records and 
 The model allows what "Change partitions and positions" in the consumer reference describes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -16,8 +16,6 @@ KeyOrder then applies across all programs, and so does:
     NoRepeat     no handler gets a finished record
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Planted bugs in the hand-over of records from a consumer to its program."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog.consumer.assignment import Assignment

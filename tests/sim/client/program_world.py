@@ -11,8 +11,6 @@ share a client among tasks (see `shared_clients`).
     Prompt    a cancelled call for records, and a cancelled send, return at once
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

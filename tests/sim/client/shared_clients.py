@@ -8,8 +8,6 @@
 The topic "keyed" refuses a record without a key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

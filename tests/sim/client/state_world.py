@@ -8,8 +8,6 @@ a total shows exactly which records it has counted.
     Progress  once the faults have ended, all records are handled in time
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Some seeds of the simulated programs of a consumer group."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.client.program_mutants import CALL_MUTANTS, HANDLER_MUTANTS, MUTANTS

@@ -1,7 +1,5 @@
 """Some seeds of the simulated processors, and two bugs that they must find."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

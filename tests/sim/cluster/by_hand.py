@@ -4,8 +4,6 @@ Each function gets the disk, the directory and a number in [0, 1) that chooses t
 with the same number are harmed at the same place.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from duolog_cluster.sim.disk import SimDisk

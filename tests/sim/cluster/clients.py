@@ -8,8 +8,6 @@ CommitIsDurable     an acknowledged offset commit is committed in `__consumer_of
                     coordinator reports the last one of that log
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

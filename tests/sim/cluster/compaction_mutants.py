@@ -1,7 +1,5 @@
 """Planted bugs in the replication of compacted logs. Random histories must find them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.replication import compaction_reports, purge_offsets

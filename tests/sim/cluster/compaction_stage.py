@@ -3,8 +3,6 @@
 `compaction_world` draws its histories at random, and `test_compaction` has written ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -11,8 +11,6 @@ replicas are in sync, the invariants of `states` must hold. These are checked as
     RestoreIsComplete   no records stay set aside after a restore from a rolling backup
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

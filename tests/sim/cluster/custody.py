@@ -7,8 +7,6 @@
 The search in the files uses no code of the broker.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

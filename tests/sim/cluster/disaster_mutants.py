@@ -1,7 +1,5 @@
 """Planted bugs that lose the last copies of records. Random histories must find them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.controller.pure import leader_election

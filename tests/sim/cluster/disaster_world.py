@@ -4,8 +4,6 @@ Such a history cannot demand service, or all records. It demands the invariants 
 an operator follows the remedies that the cluster prints.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

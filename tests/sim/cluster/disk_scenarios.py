@@ -1,7 +1,5 @@
 """Written histories with disks that lie, and without zkserver; `scenarios` describes the scene."""
 
-from __future__ import annotations
-
 import random
 
 from tests.sim.violation import Violation

@@ -1,7 +1,5 @@
 """Disks that lie, for the simulated cluster: older copies, full disks and flipped bits."""
 
-from __future__ import annotations
-
 import random
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple

@@ -4,8 +4,6 @@ Tiny thresholds make rare mechanisms run all the time, so that they meet each ot
 turns a mechanism off for all seeds.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Planted bugs of planned changes of leader, and of the waits that protect records."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.controller.pure.planned_moves import PlannedMoves

@@ -5,8 +5,6 @@ Both worlds check the invariants of `world`. Without faults, one more must hold:
     StoredOnce    every record is committed exactly once, also with acks=1 or without idempotence
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

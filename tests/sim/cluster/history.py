@@ -1,7 +1,5 @@
 """What all histories of whole brokers share: the journal, the verdict, tasks and waits."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

@@ -22,8 +22,6 @@ After zkserver was restored, the unclean election must keep them.
 Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specification); KIP-966.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 

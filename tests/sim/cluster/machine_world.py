@@ -11,8 +11,6 @@ hold while the fault lasts and after its end, beside those of `stage`:
     NoUncleanElection         each leader comes from the ISR, although the topic allows others
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator

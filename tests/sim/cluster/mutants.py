@@ -1,7 +1,5 @@
 """Planted bugs of the replication in kbroker, each with the scenario that must find it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

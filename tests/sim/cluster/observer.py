@@ -5,8 +5,6 @@ It decodes the znodes itself, so that an error in kbroker's decoder cannot hide 
     OneController   only the newest controller elects leaders
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Mapping

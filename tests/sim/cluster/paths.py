@@ -1,7 +1,5 @@
 """The protocol of the simulated clients, and the way in which the brokers load their parts."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """An operator of the simulated cluster, who does what `health` and the errors of a start say."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING

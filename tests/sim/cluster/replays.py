@@ -4,8 +4,6 @@ MemoryIsReplay   once all its batches have committed, a coordinator has the comm
                  the progress of share groups and the transactions that its log describes
 """
 
-from __future__ import annotations
-
 from duolog_cluster.sim.cluster import SimMember
 from kbroker.coordinator.pure.replay import Replay
 from kbroker.groups.pure.offsets_topic_records import KindKey, OffsetKey

@@ -1,7 +1,5 @@
 """Random histories whose faults begin at the requests of clients, with one zkserver."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from abc import ABC, abstractmethod

@@ -6,8 +6,6 @@ Each scenario has one partition. Broker 1 is the controller, and broker 2 the fi
 invariants of the random histories apply, and the recovery after the last line is checked too.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final

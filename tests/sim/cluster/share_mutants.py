@@ -1,7 +1,5 @@
 """Planted bugs of share groups."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.apis.share_record_apis import ShareRecordApis

@@ -1,7 +1,5 @@
 """Written histories of share groups, for orders of events that random seeds rarely reach."""
 
-from __future__ import annotations
-
 from duolog import NewTopic, ShareConsumer, TopicPartition
 from duolog_cluster.sim import SimCluster, SimWorld
 from duolog_cluster.sim.cluster import SimMember

@@ -10,8 +10,6 @@ members. `share_ledger` lists the invariants of the records. These are checked a
     LostTail          after its partition has lost records, a group gets exactly the new ones
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

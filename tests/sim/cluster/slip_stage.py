@@ -1,7 +1,5 @@
 """The cluster of `slips`, and its operator."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

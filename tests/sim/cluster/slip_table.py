@@ -1,7 +1,5 @@
 """The list of all slips, and what each does to a simulated disk or to the znodes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress

@@ -15,8 +15,6 @@ on one server or on all; running or stopped. An operator then follows the messag
 The module `wrong_broker` adds wrong defaults, clocks and ports.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

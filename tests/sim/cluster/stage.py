@@ -9,8 +9,6 @@ all faults end, and these invariants are checked:
     ReplicasAgree     the logs are equal, also after an unclean election
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -6,8 +6,6 @@ StateIsKept     a key has its last acknowledged value, or that of a log that was
 KeysAreKept     a replica that wins an unclean election has the keys that it had, and nobody removed
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A few scenarios and seeds of the simulated cluster; `make sim` runs more seeds."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

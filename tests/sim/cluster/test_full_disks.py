@@ -1,7 +1,5 @@
 """A broker whose disk is full or whose process has no descriptor, as its clients see it."""
 
-from __future__ import annotations
-
 import errno
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Some seeds of the simulated share group."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.cluster.share_world import CLUSTER_SHARE, ShareWorld

@@ -1,7 +1,5 @@
 """Some seeds of the simulated pipelines."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.cluster.transaction_world import TransactionWorld, version_of

@@ -14,8 +14,6 @@ Each attempt copies some input records to the topics `out` and `table`; `table` 
     NoLateEntry       a delayed batch, offset, commit or abort never enters the next transaction
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from typing import Any, Final

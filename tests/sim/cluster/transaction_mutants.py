@@ -1,7 +1,5 @@
 """Planted bugs of transactions, producer state and groups."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog.consumer.commits import Commits

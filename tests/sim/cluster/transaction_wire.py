@@ -1,7 +1,5 @@
 """Observes the requests of simulated clients and the markers, and loses or delays single ones."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -15,8 +15,6 @@ change to version 2. Some seeds have so few epochs that the producer ids change.
 its own storage settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

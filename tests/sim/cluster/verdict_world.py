@@ -5,8 +5,6 @@ fall behind. The ledgers make no exception for an unclean election, so a leader 
 acknowledged record violates StrongIsr or LeaderComplete.
 """
 
-from __future__ import annotations
-
 import random
 
 from duolog import TopicPartition

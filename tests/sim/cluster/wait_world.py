@@ -9,8 +9,6 @@ the invariants of `handover_world`, these must hold:
     SteadyLatency    without overload, a write waits only for its syncs, and admission is idle
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AbstractContextManager, closing, nullcontext
 from typing import Final

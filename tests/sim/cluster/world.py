@@ -6,8 +6,6 @@ of an election or a change of an ISR. `ledger`, `observer`, `clients` and `stage
 the invariants.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import random

@@ -5,8 +5,6 @@ HealthIsTrue     `health` names the cause, and is silent after the correction
 SpaceIsFreed     retention then deletes segments on all brokers, also while that one is down
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import product

@@ -5,8 +5,6 @@ python -m tests.sim.file_calls compaction --fault full         one scenario with
 python -m tests.sim.file_calls compaction --fault full --at 9  one case, with its traceback
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

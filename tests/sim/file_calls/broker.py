@@ -11,8 +11,6 @@ because an error often does its harm only when the next operation meets what it 
     CleanUpStopsNothing  the broker survives a refusal to remove what it has renamed for deletion
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ All invariants of `tests.sim.cluster.stage` apply. Only the follower's disk fail
 is started again if it stops.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial

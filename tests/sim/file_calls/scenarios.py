@@ -1,7 +1,5 @@
 """All scenarios of the sweep, by name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from . import broker, follower, volume, zookeeper

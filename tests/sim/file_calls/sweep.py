@@ -8,8 +8,6 @@ those of the simulation that the scenario is based on:
     another restart changes nothing
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple

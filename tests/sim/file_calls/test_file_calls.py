@@ -1,7 +1,5 @@
 """A part of the sweep over file calls; `python -m tests.sim.file_calls` runs all of it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kbroker.storage.compaction.compaction import Compaction

@@ -1,7 +1,5 @@
 """The image's move of its data to a volume, with a power failure after the fault."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import suppress

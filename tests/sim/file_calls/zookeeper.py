@@ -4,8 +4,6 @@ The invariants of `tests.sim.zk.zkserver_world` apply. After a tool has failed, 
 znodes or refuses to start, and the same command then succeeds.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Container
 from contextlib import closing

@@ -8,8 +8,6 @@ next turn. `GroupRecord` collects the responses of all members of a group, and c
     OwnAssignment   a member gets the assignment that the leader made for this member
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -1,7 +1,5 @@
 """Planted bugs of the group coordinator, its replay and compaction."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.coordinator import internal_topic

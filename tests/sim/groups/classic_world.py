@@ -16,8 +16,6 @@ checks the responses that the members get. These invariants are checked here:
                       coordinator describes exactly these members
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ A process reads its partitions until it gives them up, or until its lease ends: 
 after it sent its last successful request. Before that, no other process may get them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.broker import classic_subscriptions as formats

@@ -1,7 +1,5 @@
 """Planted bugs of the consumer protocol."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kbroker.groups.pure.committed_offsets import CommittedOffsets

@@ -11,8 +11,6 @@ some unacknowledged batches, responses are lost, members come, stall and go, and
     NoStarvation  then each owner learns where to read, even while commits keep arriving
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections import Counter

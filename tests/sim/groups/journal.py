@@ -4,8 +4,6 @@ The journal does not know how the coordinator replays or compacts the log: it ap
 that was appended, in their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

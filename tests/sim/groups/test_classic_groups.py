@@ -1,7 +1,5 @@
 """Some seeds of the simulated consumer groups, and the planted bugs that they must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.mutants import MUTANTS, find

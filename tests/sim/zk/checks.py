@@ -1,7 +1,5 @@
 """All invariants of an ensemble. Each event is passed to the invariants that use it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Planted bugs of the ZAB core: known bugs of ZooKeeper and broken rules of the protocol."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.sim.planted import Edit, mutant

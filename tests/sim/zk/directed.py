@@ -4,8 +4,6 @@ A scenario exists for a bug that needs several events in a specific order. All i
 checked as for random seeds; a scenario can add conditions of its own. `SCENARIOS` lists them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Each seed selects some kinds of faults and their rates (swarm testing), because 
 at once hide what a single kind would reveal. A quarter of the seeds has no faults.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """One machine of the simulated ensemble: the state that survives its processes."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ record = zxid (8 bytes, big-endian) "s" server " e" epoch " n" number
 The number counts all proposals of a history, so that all records differ.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ crash point can end the process between two effects. The replicated state is a p
 the records recovered at the start, and then those that `ApplyUpTo` covers.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

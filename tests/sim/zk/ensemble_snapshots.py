@@ -5,8 +5,6 @@ chunk = (length u32, record)*
 The real `SnapshotTaker` takes the snapshots, and the real `DataDirectory` stores and purges them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 

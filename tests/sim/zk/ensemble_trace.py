@@ -1,7 +1,5 @@
 """Short descriptions of the events and effects of a peer, for traces and violations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_cluster.sim.network import Link

@@ -13,8 +13,6 @@ Three additional invariants require progress:
     Stability       a leader without faults remains the leader
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import random

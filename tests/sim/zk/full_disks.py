@@ -1,7 +1,5 @@
 """The full disk of an ensemble's member."""
 
-from __future__ import annotations
-
 from duolog_cluster.sim.call_faults import CallFault, FaultKind
 from duolog_cluster.sim.disk import SimDisk
 

@@ -10,8 +10,6 @@ consists of all records that any server has applied. Every server must apply a p
 comparison covers PrefixConsistency, Agreement, TotalOrder and LocalPrimaryOrder.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from duolog_cluster.sim.network import Link

@@ -8,8 +8,6 @@ guide demands. Further invariants:
     Listed      without faults, the ensemble reaches the members of the files
 """
 
-from __future__ import annotations
-
 from duolog_protocol.errors import ConfigError
 from tests.sim.script import Script
 from tests.sim.violation import Violation

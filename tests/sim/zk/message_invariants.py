@@ -11,8 +11,6 @@ durable before a message. The order of messages on a connection is:
 Ping and Pong can occur anywhere after the first FollowerInfo.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_cluster.sim.network import Link

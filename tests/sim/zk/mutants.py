@@ -4,8 +4,6 @@ Bugs in the order of disk operations only show with many seeds, and with crashes
 themselves.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final

@@ -4,8 +4,6 @@ It implements the driver's interfaces to clients and to other servers. The sched
 everything that the daemon does in its event loop and its threads.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final

@@ -13,8 +13,6 @@ removed, and `checkers.zk_history` compares all replies and events with one log.
     OneOwner     a client with an open connection never gets SessionMoved
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Count rare situations of an ensemble, so that a test can require that they are reached."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

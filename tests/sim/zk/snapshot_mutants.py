@@ -1,7 +1,5 @@
 """Planted bugs of the transfer and installation of snapshots."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.sim.planted import Edit, mutant

@@ -1,7 +1,5 @@
 """Planted bugs in the detection of foreign histories."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.sim.planted import Edit, by_name, mutant

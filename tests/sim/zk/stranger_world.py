@@ -10,8 +10,6 @@ checked. The invariants are:
     Exportable   each foreign history can be exported, and is the state that its server had
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

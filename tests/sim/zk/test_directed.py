@@ -1,7 +1,5 @@
 """The directed scenarios succeed, and find the bugs that they were written for."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.mutants import MUTANTS

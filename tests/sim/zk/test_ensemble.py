@@ -1,7 +1,5 @@
 """Seeds of the simulated ensemble are reproducible, and find planted bugs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

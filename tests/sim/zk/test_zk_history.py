@@ -1,7 +1,5 @@
 """The history checker accepts histories of zkserver's core, and finds every planted fault."""
 
-from __future__ import annotations
-
 import random
 from functools import cache
 

@@ -5,8 +5,6 @@ when a write becomes durable, and when a connection is cut with requests in flig
 of steps. The result is a history for `checkers.zk_history`, including the order of the log.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

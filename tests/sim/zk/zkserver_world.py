@@ -14,8 +14,6 @@ These invariants are checked at every start:
     SyncNeverRetried    a process does not use a file after its sync has failed
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from typing import Any, Final

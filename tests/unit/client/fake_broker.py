@@ -6,8 +6,6 @@ before the broker processes it. It can hold, reject, drop or serve the request; 
 held requests later.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs one asynchronous test with the asyncio clients and with the blocking ones."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

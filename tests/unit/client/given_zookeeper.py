@@ -4,8 +4,6 @@
 through a relay, which stands in for the process when a test kills the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

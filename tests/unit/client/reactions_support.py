@@ -1,7 +1,5 @@
 """A call of the client for each API, and its reaction when a broker refuses one request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

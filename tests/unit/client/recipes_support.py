@@ -1,7 +1,5 @@
 """Faults at every step of a recipe, and waits for its result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Settings and records for tests of the clients of kbroker."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.batches.records import BatchBuilder

@@ -1,7 +1,5 @@
 """Runs a test of the client against whole brokers, in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ function; a timeout gets 0. A new method is covered at once, or fails here until
 or `TRIGGERS` has a line for its parameter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect
@@ -14,6 +12,7 @@ import itertools
 import logging
 import re
 import threading
+from annotationlib import Format
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
@@ -25,6 +24,7 @@ import pytest
 import duolog
 from duolog import TopicPartition
 from duolog.blocking.client_thread import client_thread
+from duolog.blocking.methods import original_of
 from duolog.brokers.connection import Connections
 from duolog.zk.keeper import SessionKeeper
 from duolog_cluster.testing.cluster import Cluster
@@ -90,7 +90,8 @@ class Case(NamedTuple):
 
 
 def parameters_of(kind: str, method: str) -> dict[str, inspect.Parameter]:
-    found = inspect.signature(getattr(getattr(duolog, kind), method)).parameters
+    function = original_of(getattr(getattr(duolog, kind), method))
+    found = inspect.signature(function, annotation_format=Format.STRING).parameters
     return dict(list(found.items())[1:])
 
 

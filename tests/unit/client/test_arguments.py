@@ -1,7 +1,5 @@
 """Arguments that are collections: one value counts as a list of one, anything else is refused."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Callable
 from typing import Any

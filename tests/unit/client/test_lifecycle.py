@@ -1,7 +1,5 @@
 """The start and the stop of all clients of Kafka."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

@@ -1,7 +1,5 @@
 """A call affects no other, and a client keeps nothing that it no longer needs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import traceback

@@ -1,7 +1,5 @@
 """What the client does for each record: dropped futures, and the same results in both forms."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math

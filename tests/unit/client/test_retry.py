@@ -1,7 +1,5 @@
 """`Retry` reads the flags of errors, and its delays grow."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

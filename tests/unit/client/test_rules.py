@@ -1,7 +1,5 @@
 """The rules for failed records, commits from other tasks, transactions' tasks and the start."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import json

@@ -1,7 +1,5 @@
 """With its default settings, the client skips no record and ignores no security setting."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import ssl

@@ -1,16 +1,16 @@
 """A program that uses the client passes `mypy --strict`, and gets types that help."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import subprocess
 import sys
+from typing import Any
 
 import pytest
 
 import duolog
 from duolog.blocking.producer_options import ProducerOptions
+from duolog_cluster import testing
 from tests.harness import ROOT
 
 PROGRAM = """
@@ -77,8 +77,21 @@ def test_the_typed_settings_of_the_blocking_producer_are_those_of_the_producer()
     expected = dict(duolog.Producer.__init__.__annotations__)
     for name in ("key_serializer", "value_serializer", "return"):
         del expected[name]
-    typed = ProducerOptions.__annotations__
-    assert {name: kind.__forward_arg__ for name, kind in typed.items()} == expected
+    assert ProducerOptions.__annotations__ == expected
+
+
+@pytest.mark.parametrize("package", [duolog, testing], ids=lambda package: package.__name__)
+def test_signatures_of_public_classes_can_be_inspected(package) -> None:
+    """A signature must quote any name that is imported only under TYPE_CHECKING."""
+    broken = []
+    for class_name in package.__all__:
+        for name, member in inspect.getmembers_static(getattr(package, class_name)):
+            if inspect.isfunction(function := getattr(member, "fget", member)):
+                try:
+                    inspect.signature(function)
+                except NameError as error:
+                    broken.append(f"{class_name}.{name}: {error}")
+    assert not broken
 
 
 def test_no_public_method_returns_any() -> None:
@@ -90,6 +103,6 @@ def test_no_public_method_returns_any() -> None:
         if inspect.isfunction(function := getattr(member, "fget", member))
         and function.__module__.startswith("duolog")
         and not name.startswith("_")
-        and function.__annotations__.get("return", "Any") == "Any"
+        and function.__annotations__.get("return", Any) is Any
     ]
     assert not untyped

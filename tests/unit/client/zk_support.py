@@ -1,7 +1,5 @@
 """A zkserver in the test process, and connections that fail at chosen requests."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A story with every kind of fault, for tests of the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 
 from duolog import ZkClient

@@ -1,7 +1,5 @@
 """Options may stand before, between and after the other arguments of a command."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """The script of `duolog completion`, run by bash."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

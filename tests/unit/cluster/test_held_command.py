@@ -1,7 +1,5 @@
 """A command that runs under a lock ends with the lock, together with all its child processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

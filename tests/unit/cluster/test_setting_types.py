@@ -1,7 +1,5 @@
 """A program's value for a setting gets the type of the setting, or is refused by name."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from pathlib import Path
 

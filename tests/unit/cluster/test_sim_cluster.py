@@ -1,7 +1,5 @@
 """Simulated clusters keep acknowledged data, and a seed determines their whole history."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """The simulated disk compared with simple models: what a crash may lose, and what it must keep."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import random

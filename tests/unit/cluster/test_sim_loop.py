@@ -1,7 +1,5 @@
 """asyncio in virtual time: processes that end or pause, and connections between them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Coroutine

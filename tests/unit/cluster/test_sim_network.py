@@ -1,7 +1,5 @@
 """The simulated network: the order within a link, and which ends learn that it is broken."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

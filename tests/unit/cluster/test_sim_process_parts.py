@@ -1,7 +1,5 @@
 """The simulated disk executor behaves like the disk thread."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

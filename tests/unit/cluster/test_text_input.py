@@ -1,7 +1,5 @@
 """Input files as people save them: byte-order marks, UTF-16, line ends, long lines."""
 
-from __future__ import annotations
-
 import codecs
 import tracemalloc
 

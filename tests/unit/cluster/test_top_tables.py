@@ -1,7 +1,5 @@
 """The tables of `duolog top`: their numbers, and how they fit into a terminal."""
 
-from __future__ import annotations
-
 from rich.cells import cell_len
 
 from duolog import TopicPartition

@@ -1,7 +1,5 @@
 """`duolog zk` when sessions end and znodes are created or deleted meanwhile."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ports that the harness selects for servers."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """What the tests of the group apis share: a log in memory, and the connection of a client."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

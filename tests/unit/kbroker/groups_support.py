@@ -1,7 +1,5 @@
 """What the tests of consumer groups share: a coordinator with a log and a clock of its own."""
 
-from __future__ import annotations
-
 import itertools
 
 from duolog_protocol.broker.group_messages import (

@@ -1,7 +1,5 @@
 """What the tests of the log storage share: real batches, and a log on a simulated disk."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

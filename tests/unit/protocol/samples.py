@@ -1,7 +1,5 @@
 """Examples of every message, for the golden file and the round-trip tests."""
 
-from __future__ import annotations
-
 from typing import Any, get_args, get_origin, get_type_hints
 
 from duolog_protocol.apis import (

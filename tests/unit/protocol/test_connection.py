@@ -1,7 +1,5 @@
 """The server end of a connection identifies the kind of client from its first bytes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

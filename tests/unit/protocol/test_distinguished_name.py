@@ -3,8 +3,6 @@
 The expected values in both tables are results of Java's `X500Principal`.
 """
 
-from __future__ import annotations
-
 import random
 import ssl
 from pathlib import Path

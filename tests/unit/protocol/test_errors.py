@@ -1,7 +1,5 @@
 """The exception classes: one for each error code, with consistent flags."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol import errors

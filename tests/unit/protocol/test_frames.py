@@ -1,7 +1,5 @@
 """Frames are decoded however their bytes arrive; frames with invalid lengths are refused."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

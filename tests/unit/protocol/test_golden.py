@@ -9,8 +9,6 @@ of a version between servers once this release refuses it.
 can stay the same when two fields of one type change places.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The clocks: wall time can jump, monotonic time cannot."""
 
-from __future__ import annotations
-
 from duolog_runtime.clocks import ManualClock, RealClock
 
 

@@ -1,7 +1,5 @@
 """Log lines of the daemons: JSON or text, with structlog loaded late."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

@@ -5,8 +5,6 @@ client records what the core sends on its connection: replies as (zxid, code, me
 as (zxid, type, path).
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, NamedTuple
 

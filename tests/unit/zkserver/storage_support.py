@@ -1,7 +1,5 @@
 """Shared helpers of the storage tests: records, and a data directory in memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

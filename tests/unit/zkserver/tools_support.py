@@ -1,7 +1,5 @@
 """Creates data directories with Txns for the tests of the offline tools."""
 
-from __future__ import annotations
-
 import io
 import random
 import shutil

@@ -4,8 +4,6 @@ snapshots.
 Source: `DataTree.serializeNode`, `SnapStream.sealStream`, `FileTxnLog.append`.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import struct

@@ -30,8 +30,6 @@ limits (`MAX_ID_BYTES`, `MAX_IDENTITIES`, `MAX_ACL_ENTRIES`), and `ip` supports 
 3.8.0 accepts no IPv6 id, so no existing ACL changes its meaning.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

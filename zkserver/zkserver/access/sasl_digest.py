@@ -28,8 +28,6 @@ Source: RFC 2831; Java's `DigestMD5Server`, ZooKeeper `SaslServerCallbackHandler
   kazoo sends, is accepted as well.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -3,8 +3,6 @@
 The daemon fills them from its settings, and passes them to the request processor `ZkCore`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from duolog_protocol.errors import ConfigError

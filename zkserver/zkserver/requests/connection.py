@@ -7,8 +7,6 @@ module does no I/O. The attribute `link` of a connection refers to its socket co
 the part of the server that does the I/O uses it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 

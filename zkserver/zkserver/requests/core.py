@@ -24,8 +24,6 @@ Source: the request processors of ZooKeeper (`PrepRequestProcessor`, `SyncReques
 `FinalRequestProcessor`).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ verifies the credentials.
 Source: ZooKeeper `ZooKeeperServer.processPacket`, `processSasl`, `AuthenticationHelper`.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -19,8 +19,6 @@ a client's sync request is answered only after a quorum has confirmed that the l
 Source: ZooKeeper `LeaderZooKeeperServer`, `FollowerZooKeeperServer`, `ObserverZooKeeperServer`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

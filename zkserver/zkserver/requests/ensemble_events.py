@@ -4,8 +4,6 @@ The request processor is a state machine without I/O. The events and effects tha
 server also has are in the module `events`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..wire.quorum_messages import Answers, LeaderService, LearnerService, LongRequest, Requests

@@ -6,8 +6,6 @@ request. The classes have slots and are never changed after construction; frozen
 be slower.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.types import Acl

@@ -5,8 +5,6 @@ below half of each limit, so that connections are not paused and resumed all the
 ZooKeeper's `globalOutstandingLimit`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -19,8 +19,6 @@ Source: ZooKeeper `FollowerRequestProcessor` and `CommitProcessor`, which match 
 and xid instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

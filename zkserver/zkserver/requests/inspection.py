@@ -4,8 +4,6 @@ Every list has a limit, and iteration stops when it is reached. Unlimited lists 
 servers unavailable (CVE-2017-5637).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -8,8 +8,6 @@ Source: ZooKeeper `LearnerHandler` (REQUEST, PING, REVALIDATE), `setOwner` and
 `SessionMovedException`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -8,8 +8,6 @@ and never changes replicated state.
 Source: ZooKeeper `PrepRequestProcessor.outstandingChanges`, `ChangeRecord`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.zk.paths import parent_of

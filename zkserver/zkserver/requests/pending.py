@@ -1,7 +1,5 @@
 """Represents a write whose transaction is logged but not yet applied, and encodes its reply."""
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk import zk_messages as zk

@@ -11,8 +11,6 @@ takes a zxid and is logged as an error Txn. After an `UnloggedError`, nothing is
 that the request exceeds a limit or is not supported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Changes no replicated state. Source: ZooKeeper `FinalRequestProcessor`, `DataTree.setWatches`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple

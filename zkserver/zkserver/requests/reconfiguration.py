@@ -4,8 +4,6 @@ A change is refused unless a quorum of the new voters already has all proposals 
 Source: ZooKeeper `PrepRequestProcessor` (reconfig).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 
 from duolog_protocol.error_codes import ZkErrorCode

@@ -17,8 +17,6 @@ checked. The module `tree.session_tracker` keeps the time of each session's last
 ZooKeeper `ZooKeeperServer.processConnectRequest`, `reopenSession`, `SessionTrackerImpl`.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Iterable
 from typing import Final

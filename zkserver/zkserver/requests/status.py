@@ -1,7 +1,5 @@
 """The current counters and role of a server, for metrics, four-letter words and tests."""
 
-from __future__ import annotations
-
 from duolog_protocol.tuples import NamedTuple
 
 from .tally import Tally

@@ -1,7 +1,5 @@
 """Keeps count, sum, minimum and maximum of a metric, like ZooKeeper's `AvgMinMaxCounter`."""
 
-from __future__ import annotations
-
 
 class Tally:
     """Statistics of the integers added so far."""

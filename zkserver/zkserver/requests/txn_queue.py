@@ -4,8 +4,6 @@ Each zxid is the previous zxid plus one, or the first zxid (counter 0) of the ne
 the transactions to followers, as proposals, is the job of `zab/broadcast.py`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

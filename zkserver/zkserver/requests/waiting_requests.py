@@ -13,8 +13,6 @@ connection's counter `completed` is the number of writes that are answered. An e
 answered together, as one entry (a run of reads).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

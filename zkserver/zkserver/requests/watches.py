@@ -18,8 +18,6 @@ A connection gets one event per change and path, even if it has several watches 
 Source: ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -5,8 +5,6 @@ transaction, as in ZooKeeper. Only a write that raises `UnloggedError`, because 
 or is not supported, is answered without a log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -12,8 +12,6 @@ ways:
 - The setting `max_listed` limits the size and cost of each answer (CVE-2017-5637).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from http import HTTPStatus

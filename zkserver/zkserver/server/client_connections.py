@@ -10,8 +10,6 @@ and the command-line tool `duolog`, so that ordinary clients cannot lock those o
 connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol

@@ -6,8 +6,6 @@ the largest debt goes first. One reply and one request of the usual maximum size
 that any number of clients can read or write the same large znode at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

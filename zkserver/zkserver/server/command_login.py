@@ -4,8 +4,6 @@ The header is ZooKeeper's: `Authorization: digest USER:PASSWORD`, or `Authorizat
 Source: ZooKeeper 3.9 `Commands.runCommand`; CVE-2025-58457 (each permission is checked separately).
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from duolog_protocol.types import Acl, Perms

@@ -8,8 +8,6 @@ Source: the answers were compared with those of Apache ZooKeeper 3.8.0. The comm
 follows ZooKeeper 3.9, but does not send the snapshot to the caller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from itertools import islice

@@ -7,8 +7,6 @@ subclasses, one for a standalone server and one for a member of an ensemble, wri
 decide when to take a snapshot.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ An empty member votes only after it has heard all voters (see `zab/election.py`)
 it runs, and removes it once it has a history. Source: ZOOKEEPER-261.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Final

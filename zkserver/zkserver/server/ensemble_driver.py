@@ -19,8 +19,6 @@ This module creates no event loop, socket or thread, but gets them as arguments.
 `standalone_driver` is its counterpart for a standalone server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from random import Random
 from typing import Final, Protocol, cast

@@ -8,8 +8,6 @@ reading. The following turns serve the backlogs in rotation, one slice at a time
 The module `requests.flow` limits the requests that are decoded and not yet answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

@@ -3,8 +3,6 @@
 The test fixtures use it to inject faults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

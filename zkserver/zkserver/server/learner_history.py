@@ -12,8 +12,6 @@ Each part is read by a separate job on the thread for disk operations. All other
 runs in the event loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final

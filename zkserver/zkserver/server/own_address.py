@@ -3,8 +3,6 @@
 In Kubernetes, a pod can start before it has a name. On Debian, a host's name resolves to 127.0.1.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -6,8 +6,6 @@ connection attempt the other address is used. Source: ZooKeeper's `QuorumCnxMana
 message contains the sender's addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 Address = tuple[str, int]

@@ -14,8 +14,6 @@ is calling this module, and never after the owner has called `close`. Source: Zo
 `QuorumCnxManager`, `LearnerHandler`, which use two ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -22,8 +22,6 @@ The class `PeerDisk` creates no event loop and no thread. It gets the executor o
 an argument, so the simulation tests can run the same code with a simulated one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -6,8 +6,6 @@ because those answers are remembered, so a failover needs no name server. Source
 `ZKTrustManager`, `ZKHostnameVerifier`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

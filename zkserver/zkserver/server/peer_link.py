@@ -15,8 +15,6 @@ data. Waiting for that data to be sent would delay the next leader election. Sou
 `QuorumCnxManager`, `Learner.connectToLeader`, `LearnerHandler`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ The rate is limited separately for each kind of problem and each server. It is n
 text of the message, because an unknown client can influence that text and so evade the limit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_runtime.clocks import Clock

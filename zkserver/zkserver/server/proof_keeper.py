@@ -4,8 +4,6 @@ The log has the ids of its own epochs. This module saves them before the log is 
 from time to time how far the log is committed. No request waits for these writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial

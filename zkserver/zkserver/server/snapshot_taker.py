@@ -11,8 +11,6 @@ log, so that neither is blocked for long. Old files are deleted only after the n
 back successfully (ZOOKEEPER-3231).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random

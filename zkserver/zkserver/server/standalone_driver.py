@@ -22,8 +22,6 @@ The class `StandaloneDriver` creates no event loop, socket or thread. It gets th
 the simulation tests can run the same code with simulated ones.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from random import Random

@@ -5,8 +5,6 @@ snapshot. The new state is built on the thread for disk operations. The event lo
 when it processes the event that reports the truncation or the installed snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from duolog_protocol.errors import StorageError

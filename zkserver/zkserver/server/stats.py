@@ -8,8 +8,6 @@ The latency of a request is the time from the read that contained it until its r
 ms.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping, Sequence
 from operator import add

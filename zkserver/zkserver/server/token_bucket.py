@@ -1,7 +1,5 @@
 """Limits the rate of new connections, like ZooKeeper's `BlueThrottle` without its random part."""
 
-from __future__ import annotations
-
 
 class TokenBucket:
     """Allows `capacity` events at once, and `per_second` events in the long run."""

@@ -11,8 +11,6 @@ end of that session, which needs no new kind of transaction. Repeating the word 
     done      followed by the zxid, the number of znodes and the digest
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -10,8 +10,6 @@ observer that lost its leader before it had received the whole history may have 
 epochs up to accepted_epoch.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from functools import partial

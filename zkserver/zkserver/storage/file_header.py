@@ -6,8 +6,6 @@ log file begins. Reading a file starts with this header. A file of another versi
 ensemble is rejected, never reinterpreted. FORMAT.md has the layout and example bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

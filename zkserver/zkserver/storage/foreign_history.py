@@ -6,8 +6,6 @@ history in use. The last step moves that file into the folder, where it tells th
 what the folder contains.
 """
 
-from __future__ import annotations
-
 import itertools
 from random import Random
 from typing import Final

@@ -16,8 +16,6 @@ writes a trailer after its last group, to record in `synced_position` that this 
 The next group overwrites the trailer.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -6,8 +6,6 @@ that is not durable. So a record that it cannot read means that the log is damag
 is in progress.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ own. Both files are optional, because earlier releases neither write nor read th
 outdated or damaged file only weakens that check. FORMAT.md has the layout.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

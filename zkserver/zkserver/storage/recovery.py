@@ -7,8 +7,6 @@ only an interrupted last write of the log (a torn tail) and files that a crash l
 other damage is an error. Source: ZOOKEEPER-2325 (logs without a snapshot), ZOOKEEPER-2354.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import re

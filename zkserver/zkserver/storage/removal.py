@@ -8,8 +8,6 @@ acknowledged writes, and this server may have their last copy. Those records are
 sync the data directory after a removal.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from enum import Enum

@@ -8,8 +8,6 @@ therefore counts as damaged. This module does not decode the chunks. Source: Zoo
 whose snapshots are not exact (fuzzy); ZOOKEEPER-2872 for the order of sync and rename.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final

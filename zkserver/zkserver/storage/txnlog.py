@@ -17,8 +17,6 @@ All methods block. Only one thread at a time may call them: the thread for disk 
 that thread is idle, the thread of the log's owner. Any thread may read the properties.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from random import Random

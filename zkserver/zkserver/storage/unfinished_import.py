@@ -13,8 +13,6 @@ shows that the directory is not simply new:
 The callers hold the directory's lock. All functions raise OSError.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from typing import Final

@@ -6,8 +6,6 @@ each chunk again, and the receiver checks the whole snapshot. A snapshot that tu
 damaged is not sent again. Use this object only on the thread for disk operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -6,8 +6,6 @@ log from its oldest record. At the zxid of each snapshot, the replayed state mus
 byte for byte.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

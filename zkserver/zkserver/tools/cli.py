@@ -10,8 +10,6 @@ This module owns flags, messages and exit codes: 0 for success, 1 for damaged da
 to stderr.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -4,8 +4,6 @@ This module owns the text format of transactions and trees. It changes nothing. 
 printed up to the damage, which then raises an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final

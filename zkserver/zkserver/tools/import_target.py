@@ -4,8 +4,6 @@ Flags override the file. The target can also be the directory of the standalone 
 becoming a member. Its files then move into a subdirectory, which is a complete data directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

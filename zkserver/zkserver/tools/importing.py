@@ -7,8 +7,6 @@ This module owns the order of the steps: read and check the whole source, write 
 then read it again to verify it. The source is never changed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from random import Random

@@ -5,8 +5,6 @@ incomplete last write from damage, but never truncates, syncs or appends. It can
 server appends. The offline tools use it, also to read a damaged log up to the damage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

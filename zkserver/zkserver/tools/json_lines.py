@@ -12,8 +12,6 @@ This module owns the fields of every line and their checks; `storage/FORMAT.md` 
 Zxids and session ids are hexadecimal strings, because many JSON parsers convert numbers to doubles.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -3,8 +3,6 @@
 These are the limits of zkserver's file formats and wire protocol, so no setting can raise them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.types import Acl

@@ -6,8 +6,6 @@ files, and changes nothing. The result is a state that the server really had: th
 snapshot, and the log up to the first damage or gap after it.
 """
 
-from __future__ import annotations
-
 import os
 
 from duolog_protocol.errors import CorruptRecordError, StorageError

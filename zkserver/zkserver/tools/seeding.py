@@ -9,8 +9,6 @@ The file `identity` has the ids of the ensemble and the server. It is written la
 directory. The module `storage.unfinished_import` deals with an import that ends before that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import Final

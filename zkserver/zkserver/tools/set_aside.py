@@ -4,8 +4,6 @@ When a leader truncates or replaces a server's log, the server moves those recor
 `set-aside.*` instead of deleting them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from duolog_protocol.errors import DataDirectoryError, StorageError

@@ -9,8 +9,6 @@ then contains them. A later leader makes the member truncate those writes, which
 state. A member therefore keeps the previous snapshot and the log after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

@@ -13,8 +13,6 @@ for compressed files. Source: `FileTxnSnapLog`, `FileTxnLog`, `SnapStream`, snap
 `SnappyOutputStream`.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

@@ -12,8 +12,6 @@ checked before it is used. Invalid data raises CorruptRecordError with file and 
 `zookeeper.jute`, `SerializeUtils`, `DataTree.serialize`, `SnapStream`; versions 3.4 to 3.9.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Iterator

@@ -8,8 +8,6 @@ delete one that the snapshot contains in a later incarnation. The rules follow
 snapshot cannot explain is an error.
 """
 
-from __future__ import annotations
-
 import zlib
 from struct import Struct
 from typing import Final

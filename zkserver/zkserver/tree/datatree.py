@@ -11,8 +11,6 @@ before its children. `children` holds full paths, the same string objects as `no
 would take 60 MB more for a million znodes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Protocol
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Perms, Stat

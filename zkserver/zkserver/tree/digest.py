@@ -6,8 +6,6 @@ with the secret of the session passwords, so that nobody can use it to test a gu
 data. Source: etcd's `HashKV`; ZooKeeper's `NodeHashMap` for the sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final

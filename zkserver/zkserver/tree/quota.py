@@ -11,8 +11,6 @@ applies. Soft limits have no effect (ZooKeeper only logs them). A hard limit rej
 the server enforces quotas.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

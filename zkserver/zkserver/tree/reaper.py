@@ -6,8 +6,6 @@ an ordinary transaction. The age of a node is the leader's wall clock time minus
 which an earlier leader's clock may have set. Source: ZooKeeper `ContainerManager`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final

@@ -6,8 +6,6 @@ event in order, or the error `compacted` if those changes are no longer kept. Th
 owns a bounded list of changes, which replay of the log at start-up fills as well.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -15,8 +15,6 @@ learner tracks the sessions of its own clients, and reports to the leader which 
 (`take_active`).
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Any, Final
 

@@ -27,8 +27,6 @@ Parents come before their children, and sessions before the nodes they own. Chun
 meaning: an item may extend over several chunks. The module `snapshot_loading` reads this format.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Any, Final

@@ -5,8 +5,6 @@ A snapshot loads completely or not at all. Every item must be present, in the or
 object, because they take most of the start-up time of a large tree.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from collections.abc import Iterable, Iterator

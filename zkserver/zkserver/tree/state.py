@@ -7,8 +7,6 @@ means a damaged log or a bug: recovery raises StorageError, a live server stops.
 `DataTree.processTxn`, `ZKDatabase`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final, assert_never

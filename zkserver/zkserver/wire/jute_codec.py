@@ -17,8 +17,6 @@ reply. Source: ZooKeeper `NIOServerCnxn`, `ZooKeeperServer.finishSessionInit`,
 `FinalRequestProcessor`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any, Final

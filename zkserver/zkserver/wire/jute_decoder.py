@@ -26,8 +26,6 @@ means that the server closes the connection.
 Source: ZooKeeper `NIOServerCnxn`, `ZooKeeperServer.processPacket`.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, Final
 

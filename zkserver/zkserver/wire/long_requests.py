@@ -14,8 +14,6 @@ ZooKeeper's protocol (the class `JuteDecoder`): a string, the data or the list o
 fill the whole `LongRequest`.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from duolog_protocol.codec import (

@@ -17,8 +17,6 @@ decoder never sees the preamble (the first eight bytes of a connection):
 `connection.ServerConnection` removes it, and passes the rest to the decoder.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from types import UnionType
 from typing import Final, get_args

@@ -14,8 +14,6 @@ authenticate the peer. The ensemble id is checked first, so that a server of ano
 nothing about the members of this one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -18,8 +18,6 @@ Whether the message fits the state of the protocol is checked by zkserver. The m
 in the module `quorum_messages` and specified in WIRE.md, section 6.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Any, Final

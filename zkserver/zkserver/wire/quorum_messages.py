@@ -25,8 +25,6 @@ checks each message by itself. The package `zkserver.zab` checks whether it fits
 protocol.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, Final
 

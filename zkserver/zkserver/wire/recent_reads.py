@@ -3,8 +3,6 @@
 It serves clients of duolog's own (native) protocol. The key is the encoded fields of the request.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_RECENT_READS: Final = 4_096

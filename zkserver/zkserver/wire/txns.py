@@ -47,8 +47,6 @@ releases, which do not support feature level 2, cannot read such records.
 The decoder refuses missing and surplus bytes, and allocates no more than the length of the record.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final, Literal, assert_never, get_args

@@ -8,8 +8,6 @@ be served, so that the replies to earlier requests are still sent in order. The 
 native protocol and of ZooKeeper's protocol (jute) both do so.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import cache

@@ -15,8 +15,6 @@ served does not: it becomes a `Refusal` object at its place in the returned list
 that the replies before it still leave in order.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.apis import read_message

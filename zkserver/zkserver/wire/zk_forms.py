@@ -6,8 +6,6 @@ Each entry gives the msgpack type byte that the path must have. The decoder then
 values, which is faster in Python than computing them.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ frames. This saves a function call, two slices and a dictionary lookup for each 
 the time.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from functools import lru_cache

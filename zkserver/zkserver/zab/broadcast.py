@@ -7,8 +7,6 @@ leader's history. An acknowledgement covers all earlier zxids, because logs are 
 Source: Zab (DSN 2011), phase 3.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from ..wire.quorum_messages import Proposal

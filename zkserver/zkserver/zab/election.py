@@ -50,8 +50,6 @@ the members, because that would found a second ensemble.
 Source: ZooKeeper `FastLeaderElection`, which accepts only known voters.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.tuples import NamedTuple

@@ -29,8 +29,6 @@ to learners that are further behind. This server can send any part of its log, a
 learner's log across epochs. Source: Kafka's `LeaderEpochFileCache` (KIP-101).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 

@@ -18,8 +18,6 @@ this role and looks for a leader again. An observer differs from a follower only
 acknowledgements are not counted. Source: ZooKeeper `Learner`, `Follower`, `Observer`.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

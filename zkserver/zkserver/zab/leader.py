@@ -23,8 +23,6 @@ the exception `RoleFailed`, and the server looks for a leader again. Source: Zab
 ZooKeeper `Leader`, `LearnerHandler`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final

@@ -17,8 +17,6 @@ Disk work may outlast the role that requested it. A server must not vote before 
 (`is_idle` reports this), because a vote describes what is on disk (ZOOKEEPER-4712, ZOOKEEPER-4541).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

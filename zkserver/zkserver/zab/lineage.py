@@ -11,8 +11,6 @@ can be unknown, because earlier releases don't keep it when they purge the log. 
 makes a history foreign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 

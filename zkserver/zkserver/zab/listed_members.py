@@ -9,8 +9,6 @@ Such a change leaves the version of the ensemble's configuration at 0. A client'
 sets a version other than 0, and from then on the lists in the settings are ignored.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

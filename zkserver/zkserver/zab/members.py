@@ -10,8 +10,6 @@ module writes there always have an election port. An IPv6 address must be in bra
 ZooKeeper `QuorumPeer.QuorumServer`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

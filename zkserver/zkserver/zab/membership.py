@@ -20,8 +20,6 @@ A log record of the kind LEVEL means that all members support the kinds of trans
 release (a feature level). Only after that record may the leader log such transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from duolog_protocol.errors import DecodeError

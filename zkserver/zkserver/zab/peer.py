@@ -22,8 +22,6 @@ received votes from a quorum of those members is not a candidate until it receiv
 this happens if all logs name the same members and they can reach each other.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

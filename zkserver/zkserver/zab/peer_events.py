@@ -5,8 +5,6 @@ with the event that the effect's docstring names. Disk errors other than a full 
 server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..wire.quorum_messages import LeaderMessage, LearnerMessage, Notification

@@ -4,8 +4,6 @@ Source: ZooKeeper `QuorumMaj`, and `SyncedLearnerTracker` for the two configurat
 reconfiguration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final

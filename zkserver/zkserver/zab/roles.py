@@ -1,7 +1,5 @@
 """Definitions that the roles of an ensemble member (looking, leader, follower) share."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from duolog_protocol.errors import RemoteProtocolError

@@ -8,8 +8,6 @@ If that has happened to a quorum of followers, the leader ends its term and stay
 election. To the other servers it looks like a stopped server, so no rule of ZAB changes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _REMEMBERED_TIMEOUTS: Final = 10

@@ -14,8 +14,6 @@ histories (see the module `epoch_ends`) once the leader has ruled out a foreign 
 module `lineage`).
 """
 
-from __future__ import annotations
-
 from duolog_protocol.tuples import NamedTuple
 
 from .epoch_ends import EpochEnds

@@ -1,7 +1,5 @@
 """Keeps in memory the records that are logged or queued for the log, until they are applied."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from .peer_events import AppendRecords

@@ -9,8 +9,6 @@ The build compiles this module with mypyc. Compiled code checks type annotations
 parameters whose values come unchecked from the user's program are annotated as `Any`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The settings of a group member, which a consumer checks before it loads the group protocols."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -5,8 +5,6 @@ producer counts the batches with that call's records there, so `run` knows when 
 The producer may have another thread than the consumer. The build compiles this module.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Source: Kafka's `ProducerMetadata`, with its `metadata.max.idle.ms`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -8,8 +8,6 @@ and a change of the assignment or of the metadata does so for all of them.
 It is always safe to call a partition active, because the fetcher then checks it again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.types import TopicPartition

@@ -17,8 +17,6 @@ Source: Kafka's `RangeAssignor`, `RoundRobinAssignor`, `StickyAssignor` and
 `CooperativeStickyAssignor`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol

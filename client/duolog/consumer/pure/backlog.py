@@ -5,8 +5,6 @@ starts only records before its last started one. Its committed offset then cover
 records, also for other clients.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Such a program would get the same batch forever. The consumer cannot continue be
 because the program may have discarded its work after the failed commit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 RECOVERY_BATCH_COUNT: Final = 20

@@ -17,8 +17,6 @@ what happens in the new phase. The listener is the program's rebalance listener.
 Source: KIP-848.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ Each partition can have one such batch. The partition also keeps its fetched byt
 batch costs only the time to decode it again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.types import TopicPartition

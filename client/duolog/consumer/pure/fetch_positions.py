@@ -18,8 +18,6 @@ After OFFSET_OUT_OF_RANGE, the records that are already buffered are returned fi
 stays failed until the next seek.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -13,8 +13,6 @@ therefore never has to repair a broker's view of its partitions.
 Source: KIP-227; Kafka `FetchSessionHandler`, which also adds and removes partitions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker.broker_messages import FetchPartition

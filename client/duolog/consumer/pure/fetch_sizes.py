@@ -1,7 +1,5 @@
 """The sizes with which both kinds of consumers limit their memory. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from duolog_protocol.batches.batch_headers import CODEC_MASK, LOG_OVERHEAD_BYTES, BatchHeader

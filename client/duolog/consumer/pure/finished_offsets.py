@@ -8,8 +8,6 @@ The bitmap is little-endian, and its bit 0 is the committed offset. A record tha
 again, so forgetting is always safe. Source: Confluent's Parallel Consumer.
 """
 
-from __future__ import annotations
-
 import zlib
 from binascii import a2b_base64, b2a_base64
 from typing import Final

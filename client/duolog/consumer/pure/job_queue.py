@@ -10,8 +10,6 @@ its sends and those of all earlier jobs are stored, so that no record is repeate
 of its key was committed. Source: Confluent's Parallel Consumer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 from heapq import heappop, heappush

@@ -6,8 +6,6 @@ named topic doesn't exist, which proves that it is new when it appears. In all o
 timestamps of the records decide.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

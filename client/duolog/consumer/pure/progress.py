@@ -4,8 +4,6 @@ Records are returned in the order of their offsets, and finished in any order. A
 to the first record that is not finished. A `position` is the offset of the next record to return.
 """
 
-from __future__ import annotations
-
 from .finished_offsets import PREFIX, FinishedOffsets
 
 

@@ -14,8 +14,6 @@ A closed gate still admits one new job in each period of the backoff, as a *prob
 records that always fail would stop all others. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import random
 from heapq import heapify, heappop, heappush
 from typing import Any, Final

@@ -11,8 +11,6 @@ their numbers of partitions differ by at most one.
    move along a shortest chain of members, because a direct move may be impossible.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The topics that a consumer wants to read, by name or by pattern."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

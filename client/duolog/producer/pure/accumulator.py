@@ -6,8 +6,6 @@ partition. The buffer works on whole batches, so it has no cost per record; only
 handles single records. Source: Kafka's RecordAccumulator.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

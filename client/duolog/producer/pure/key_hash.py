@@ -3,8 +3,6 @@
 The build compiles this module. Source: Kafka `Utils.murmur2`, `BuiltInPartitioner.partitionForKey`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final

@@ -6,8 +6,6 @@ of one record. So while the producer cannot keep up, batches that are not full h
 it is used up, they wait longer, as long as the program keeps sending.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

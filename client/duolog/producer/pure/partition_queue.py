@@ -34,8 +34,6 @@ coordinator gives out the epochs: a failed batch fails its transaction, and the 
 a new epoch.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final

@@ -5,8 +5,6 @@ is chosen at random. Partitions with fewer waiting batches are more likely, so t
 does not accumulate records. The caller supplies the random generator.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ pooled or reused. A request that is still being sent therefore cannot contain re
 batch (CVE-2026-35554).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from duolog_protocol.errors import Error

@@ -10,8 +10,6 @@ Source: the lock recipes in ZooKeeper's documentation; kazoo's `Lock` and `SetPa
 issue 730 for the overflow of the sequence number.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

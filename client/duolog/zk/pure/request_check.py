@@ -6,8 +6,6 @@ locks. So the client refuses such a request itself, with an error that says what
 module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -21,8 +21,6 @@ One case is ambiguous: if the events received for one transaction consist of the
 events twice, the second sequence counts as a duplicate.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 Key = tuple[int, str]

@@ -14,8 +14,6 @@ the session timeout.
 Source: ZooKeeper's `ClientCnxn`; the names of the states are kazoo's.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from enum import Enum

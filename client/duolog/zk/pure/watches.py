@@ -8,8 +8,6 @@ receives each event once and in order, even if the server sends some of them aga
 Source: ZooKeeper's `ZKWatchManager`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """`duolog acl list|add|remove`: manage the permissions of users."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

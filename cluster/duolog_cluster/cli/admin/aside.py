@@ -4,8 +4,6 @@ These are records that a broker has removed from a log, for example after an unc
 has kept in a separate directory instead of deleting them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -4,8 +4,6 @@ The command stores nothing. Each run plans from the present layout, so a second 
 interrupted one.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections import Counter

@@ -6,8 +6,6 @@ the preferred leaders.
 Each step can be repeated, so the failure of a broker or of the controller only delays it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 from typing import Final

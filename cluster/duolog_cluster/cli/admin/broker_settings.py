@@ -1,7 +1,5 @@
 """`duolog cluster settings`: show and change the settings of running brokers."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from functools import partial

@@ -1,7 +1,5 @@
 """`duolog cluster`: show and repair a cluster of brokers."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -3,8 +3,6 @@
 The flags are those of `kafka-consumer-groups.sh --reset-offsets`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -1,7 +1,5 @@
 """Reads which brokers have the replicas of each partition, and how large the replicas are."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection

@@ -1,7 +1,5 @@
 """Arguments of the form `TOPIC:PARTITION=OFFSET,...`, with which a preview names its offsets."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 This is the CSV format of `kafka-consumer-groups --export` and `--from-file`.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """`duolog profile set|list|use|delete`: store the addresses and login of a cluster under a name."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

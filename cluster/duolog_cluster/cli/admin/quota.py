@@ -1,7 +1,5 @@
 """`duolog quota list|set|remove`: limit the rates of users, client ids and addresses."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -1,7 +1,5 @@
 """`duolog reassign`: move partitions to other brokers, as `kafka-reassign-partitions` does."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

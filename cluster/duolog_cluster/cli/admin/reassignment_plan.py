@@ -3,8 +3,6 @@
 Source: Kafka `ReassignPartitionsCommand`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """`duolog schema list|get|register|check|compatibility|delete`: use a schema registry."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

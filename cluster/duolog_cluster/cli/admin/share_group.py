@@ -1,7 +1,5 @@
 """`duolog group describe` for a share group."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """The text of `duolog top`: tables that fit into the terminal. Uses no connection and no clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

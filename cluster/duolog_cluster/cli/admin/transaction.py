@@ -1,7 +1,5 @@
 """`duolog transaction list|describe|abort`: find and end transactions that block readers."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

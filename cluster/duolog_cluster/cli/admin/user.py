@@ -1,7 +1,5 @@
 """`duolog user list|set|delete`: manage the users that log in with a password."""
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import json

@@ -1,7 +1,5 @@
 """Chooses the options that a printed command needs to reach the same cluster as the running one."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -6,8 +6,6 @@ address, a later one supplies it only if both have an address in common. A profi
 only if the profile is the chosen source, so it is never sent to another cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Applies the plan of a change, after asking about its losses on a terminal."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shlex

@@ -4,8 +4,6 @@ A login comes from one source: the flags, else the variables or the profile. Onl
 can come from another source. Passwords are never arguments, which all users of a machine can read.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Chooses the background clusters that `duolog down`, `status` and `logs` work on."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

@@ -7,8 +7,6 @@ cluster that is told to stop removes its folder, so an unlocked folder is the ev
 of the machine's shutdown.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The examples at the end of each `--help`. A test runs them all."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

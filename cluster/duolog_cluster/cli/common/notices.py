@@ -1,7 +1,5 @@
 """Notices and warnings beside the output of a command."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The second cluster of a command that copies. It never gets the login of the first."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from duolog_protocol.remedies import Context

@@ -3,8 +3,6 @@
 The command prints what has succeeded and what has failed, and exits with status 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The option --match, which selects topics or groups by a pattern, and its preview."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterable, Sequence
 

@@ -3,8 +3,6 @@
 The module `cluster_choice` decides when a command uses a profile.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """A line on a terminal that shows how far a long command is. Pipes and files get nothing."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

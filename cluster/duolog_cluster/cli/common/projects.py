@@ -4,8 +4,6 @@ The state directory remembers in which folders `duolog up --detach` has run, eve
 because the `duolog down` that follows must not stop the cluster of a neighbour.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The options -c and -d, which change settings of topics and brokers."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The syntax of times and durations in the options of all commands."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

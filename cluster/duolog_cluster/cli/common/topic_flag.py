@@ -1,7 +1,5 @@
 """Accepts `--topic NAME`, as Kafka's scripts spell it, where a command has the argument TOPIC."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -1,7 +1,5 @@
 """The usage line of a command, and the error messages for an unknown subcommand or option."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Collection, Sequence

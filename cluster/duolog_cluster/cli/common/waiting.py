@@ -3,8 +3,6 @@
 A command gives up after a few seconds if nothing listens at the address of its server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence

@@ -4,8 +4,6 @@ A scan reads the stored records, because it needs no object for each. The consum
 the scan has ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from bisect import bisect_left

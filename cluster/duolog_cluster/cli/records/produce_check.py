@@ -3,8 +3,6 @@
 Regular files are checked as a whole. Of a pipe, only the next chunk is known.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial

@@ -3,8 +3,6 @@
 Most files have neither, so the modules for them are imported late.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Turns the input of `duolog produce` into records, in chunks. It sends nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Ends a command's range of records at an open transaction, and says so, instead of waiting."""
 
-from __future__ import annotations
-
 from duolog.admin.batches import TIMEOUT_MS, Brokers
 from duolog.reading.ranges import Offsets, find_open_transactions
 

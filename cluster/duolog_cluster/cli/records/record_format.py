@@ -1,7 +1,5 @@
 """The output formats of `duolog consume -f`, which has the tokens of kcat."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

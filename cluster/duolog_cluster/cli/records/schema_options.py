@@ -1,7 +1,5 @@
 """The options with which `duolog consume` and `duolog produce` use a schema registry."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext

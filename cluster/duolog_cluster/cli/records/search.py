@@ -1,7 +1,5 @@
 """The options with which `duolog consume` and `duolog topic copy` select records."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -3,8 +3,6 @@
 A copy reads its records twice: first for the plan, then to write them.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections import deque
 from contextlib import AsyncExitStack

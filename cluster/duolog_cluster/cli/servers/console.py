@@ -3,8 +3,6 @@
 The package `duolog_console` depends on this package, so this module imports it only at run time.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Implements `ServerControls`, the console's buttons, for test clusters and for child processes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ its addresses until it is ready, exactly as a repeated command does. Only a read
 the project's crashed one, so a failed start leaves nothing but its log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -3,8 +3,6 @@
 It asks through the cluster's private socket and sends no signal, so it cannot hit another process.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -6,8 +6,6 @@ is faster than starting a Python process. A POST request to `URL/SUBCOMMAND` has
 path that other users and web pages cannot guess, so they cannot inject faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import secrets

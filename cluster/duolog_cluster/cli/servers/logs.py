@@ -1,7 +1,5 @@
 """`duolog logs`: print the log of a background cluster, also after a crash."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the roles of a node in this process, for `duolog server` and for the image."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

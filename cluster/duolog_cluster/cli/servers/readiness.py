@@ -3,8 +3,6 @@
 The commands run these checks, so they cost an idle cluster nothing. They never signal a server.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

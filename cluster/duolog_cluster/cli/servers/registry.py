@@ -1,7 +1,5 @@
 """`duolog registry`: run a schema registry."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Lets `duolog up --detach` continue the cluster of its project, with its options and its ports."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

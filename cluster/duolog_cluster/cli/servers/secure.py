@@ -1,7 +1,5 @@
 """`duolog secure DIR`: create or renew the files that secure a cluster."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from shlex import quote

@@ -3,8 +3,6 @@
 This is the default command of duolog's container image.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Runs a command of `--setup`, which seeds a cluster with records or schemas."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The options of `duolog up`, `run` and `server` that create topics and override settings."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`duolog status`: list the background clusters, and tell whether the nearest one is ready."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

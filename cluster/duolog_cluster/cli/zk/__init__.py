@@ -7,8 +7,6 @@ With `--json`, stdout contains only JSON. Most subcommands print one value; thos
 output, such as `watch`, print one value per line. An error is then a JSON object on stderr.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -5,8 +5,6 @@ has started. The terminal sends no signals to such a tree.
 This module therefore forwards the signals for Ctrl-C, for Ctrl-Z, and for a closed terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -8,8 +8,6 @@ limit is exceeded.
 Source: ZooKeeper `SetQuotaCommand`, `StatsTrack`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from functools import partial

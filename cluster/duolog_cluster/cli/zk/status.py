@@ -9,8 +9,6 @@ znode `/zookeeper/config`.
 Source: ZooKeeper `org.apache.zookeeper.server.command`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

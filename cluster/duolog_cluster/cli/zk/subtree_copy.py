@@ -1,7 +1,5 @@
 """`duolog zk cp`: copy a subtree to another path or another ensemble."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from contextlib import AsyncExitStack

@@ -1,12 +1,11 @@
 """Parses the flags that Kafka's scripts share, and refuses those that our replacements lack."""
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import math
 import re
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NoReturn
@@ -178,7 +177,7 @@ def properties_of(connection: ConnectionOptions, given: Sequence[str]) -> dict[s
 
 def arguments_for(client: Callable[..., Any], properties: Mapping[str, str]) -> dict[str, Any]:
     """Convert the properties that are not about security to arguments. Raises ConfigError."""
-    known = inspect.signature(client).parameters
+    known = inspect.signature(client, annotation_format=Format.STRING).parameters
     found: dict[str, Any] = {}
     for name, text in properties.items():
         value = text.strip().lower() if name in _IN_ANY_CASE else text.strip()

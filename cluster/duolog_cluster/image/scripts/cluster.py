@@ -1,7 +1,5 @@
 """`kafka-cluster`: describes the cluster, or removes a broker. Source: Kafka `ClusterTool`."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 It manages quotas, SCRAM users, and the settings of topics, brokers and groups.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It reads records with the code of `duolog consume`, and prints them as Kafka's
 `DefaultMessageFormatter` does.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

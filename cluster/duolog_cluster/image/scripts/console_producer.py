@@ -4,8 +4,6 @@ It parses each line as Kafka's `LineMessageReader` does, and sends the records w
 `duolog produce`.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 As in Kafka, it exits with status 0 even if a group does not exist or still has members.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Answers `--bootstrap-controller` for health checks. A controller is a zkserver, not KRaft."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Final

@@ -1,7 +1,5 @@
 """`kafka-features`: describes and changes feature levels. Source: Kafka `FeatureCommand`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -1,7 +1,5 @@
 """`kafka-metadata-quorum describe`. Source: Kafka `MetadataQuorumCommand`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

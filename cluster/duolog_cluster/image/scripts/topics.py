@@ -1,7 +1,5 @@
 """The replacement for Kafka's script `kafka-topics`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

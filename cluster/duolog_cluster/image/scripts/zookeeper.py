@@ -1,7 +1,5 @@
 """The scripts that talk to a zkserver: `zkCli`, `zookeeper-shell`, and the flag `--zookeeper`."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

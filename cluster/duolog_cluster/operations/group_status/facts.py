@@ -5,8 +5,6 @@ has *stopped* if both exceed the patience, and the consumers have had their chan
 findings only explain why.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The evidence of a finding states only what was observed. A finding is a warning 
 is slow, idle or being deployed does not look the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The findings about a group's members: their changes, subscriptions and assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads the facts about groups. What is unavailable or forbidden remains unknown."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Puts the recent past of a group's offsets into words. These facts change no status. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from duolog.admin import any_group

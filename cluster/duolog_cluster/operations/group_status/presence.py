@@ -4,8 +4,6 @@ A commit can only move while a consumer runs. The pauses of a periodic job there
 time without progress, but the starts of a consumer that crashes do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """The findings that state whether records wait and commits move."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.batches.compression import Codec

@@ -1,7 +1,5 @@
 """The findings about requests that a broker has refused to a group's clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The facts about one group, which the module `observer` reads and the tools render."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The findings about the topics and logs that a group reads."""
 
-from __future__ import annotations
-
 from ..samples import GroupFinding
 from .facts import GroupFacts, Partitions
 from .wording import Findings, names_of, reset, some

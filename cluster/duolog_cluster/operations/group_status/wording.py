@@ -1,7 +1,5 @@
 """Phrases that several findings share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ uses what each broker has answered. tests/sim/cluster/test_availability.py compa
 writes and reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ folding, and whatever they don't explain stays a finding of its own:
 - Any fault of a broker explains partitions without a leader or with replicas out of sync.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ An unclean election leaves one behind if the new leader has the transaction's re
 commit or abort marker.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ To test writes, the module opens a session. A quorum must log a new session like
 but the client needs no permission and changes no znode.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Finds the records that a consumer with `read_committed` gets, from the headers of batches."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

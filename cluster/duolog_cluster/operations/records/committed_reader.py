@@ -4,8 +4,6 @@ With `read_committed`, one open transaction would hide all later records until i
 fetches everything, and matches the records with their markers itself.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Collects the facts for `plan_copy`: settings, receipts, a sample of each target, the records."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

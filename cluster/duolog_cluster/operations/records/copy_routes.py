@@ -1,7 +1,5 @@
 """Decides the topic, partition, timestamp and headers of each record's copy. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

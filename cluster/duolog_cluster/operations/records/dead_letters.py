@@ -1,7 +1,5 @@
 """Reads the origin of a dead letter from the headers of duolog, Spring or Kafka Connect."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable

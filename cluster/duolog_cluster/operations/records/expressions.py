@@ -3,8 +3,6 @@
 The console runs this in its child process, which limits the CPU time of an expression.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Client libraries hash keys differently. A record in another partition than its k
 loses its order, and in a compacted topic it neither replaces nor deletes them.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Sequence
 from itertools import compress, repeat

@@ -1,7 +1,5 @@
 """Reads several partitions together, in the order of their timestamps and in bounded memory."""
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence

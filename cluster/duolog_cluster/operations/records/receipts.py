@@ -7,8 +7,6 @@ folder describes the records.
 Source: MirrorMaker 2, which also keeps its positions in a topic (KIP-382, KIP-618).
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -10,8 +10,6 @@ A key or value that is not text is in a field with the suffix `_base64`. On inpu
 can also be a JSON object or list; the record then gets its JSON text.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -9,8 +9,6 @@ order, so a record whose timestamp is out of order sorts with the record before 
 record only if no partition can still have an earlier one, so it may return none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

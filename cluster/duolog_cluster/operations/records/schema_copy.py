@@ -5,8 +5,6 @@ schema. `SchemaCopy.add` notes the schemas that the records name, `plan` checks 
 change, and `register` stores them at the target. Then `rewritten` can replace the ids.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The user's search and filter are applied to that text. The search also examines binary data itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Sequence

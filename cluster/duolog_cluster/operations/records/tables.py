@@ -4,8 +4,6 @@ Batches are decoded into that form. A search or an output format can then treat 
 one call, and only the few records that need it become objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from operator import itemgetter

@@ -3,8 +3,6 @@
 A writer needs neither the permission to read these, nor all partitions of the topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

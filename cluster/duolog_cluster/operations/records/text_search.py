@@ -4,8 +4,6 @@
 beforehand by their bytes, a whole group at once.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from bisect import bisect_right

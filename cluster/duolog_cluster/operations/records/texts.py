@@ -1,7 +1,5 @@
 """Converts keys, values and headers to the text that the tools show and search."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Sequence

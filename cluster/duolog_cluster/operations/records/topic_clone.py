@@ -1,7 +1,5 @@
 """Describes the new target of a copy, which is like its source as far as the cluster allows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ The plan needs only a summary of each batch, and the target gets its bytes as th
 batches are joined. A batch for which that would give another result is decoded, and encoded again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Final, NamedTuple

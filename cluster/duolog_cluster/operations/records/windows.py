@@ -1,7 +1,5 @@
 """Fetches ranges of offsets as whole batches, and decodes these only when a caller asks for it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

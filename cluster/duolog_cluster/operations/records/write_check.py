@@ -5,8 +5,6 @@ Each writer sums up its records in a `Survey`, and gets the same warnings from h
 of reading.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

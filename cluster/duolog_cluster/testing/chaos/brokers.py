@@ -4,8 +4,6 @@ They close the request's connection, lose or delay its response, move the partit
 restart the broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import Final

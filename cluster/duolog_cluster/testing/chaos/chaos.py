@@ -8,8 +8,6 @@ the faults: `producers`, `consumers`, `starts` (for clients that are starting) o
 module `plan` selects the faults from a random seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final

@@ -5,8 +5,6 @@ workarounds here are not faults, and no report shows them. "Known client bugs" i
 docs/reference/chaos.md lists the bugs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final

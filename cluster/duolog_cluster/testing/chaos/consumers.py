@@ -18,8 +18,6 @@ For this, chaos mode rewrites the assignments in the SyncGroup request of the gr
 second interruption later returns the partitions to the first member.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

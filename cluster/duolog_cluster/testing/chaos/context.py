@@ -4,8 +4,6 @@ An action, such as the restart of a broker, runs on the event loop of the test c
 earlier actions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future

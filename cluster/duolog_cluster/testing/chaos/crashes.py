@@ -3,8 +3,6 @@
 Only *workers* are killed: the processes that the test has started with `start_worker`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The threads of all brokers use this module at once.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from copy import copy
 from functools import cached_property, partial

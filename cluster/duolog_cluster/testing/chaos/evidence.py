@@ -3,8 +3,6 @@
 The module imports no server code.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from math import inf
 from typing import NamedTuple

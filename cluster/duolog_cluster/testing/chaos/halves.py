@@ -3,8 +3,6 @@
 The consumer then still has records to fetch when the next injected fault occurs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 The module imports no server code, so it loads quickly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

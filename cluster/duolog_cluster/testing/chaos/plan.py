@@ -14,8 +14,6 @@ directly after a fault gets no fault, so that a client's retry succeeds.
 The module imports no server code. The threads of all servers use it at once.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Collection, Iterable

@@ -4,8 +4,6 @@ It also adds data that production topics have and tests usually lack, such as to
 records and transaction markers, around the records of the tested program.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

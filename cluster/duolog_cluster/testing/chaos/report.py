@@ -5,8 +5,6 @@ mode selects its faults. It also formats the list of the faults that were inject
 server code, so it loads quickly.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ so the tested program still gets all records in the end. The code of the extra m
 the broker that coordinates the group, on that broker's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

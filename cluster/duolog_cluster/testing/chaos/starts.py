@@ -4,8 +4,6 @@ These requests are Metadata, ListOffsets and OffsetFetch. None of the faults clo
 because even a correct client may give up if it cannot reach any broker at its start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 The class `Cluster` implements this interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

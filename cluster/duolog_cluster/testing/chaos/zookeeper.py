@@ -15,8 +15,6 @@ or a watch. It expires a session in these steps:
 As in ZooKeeper, the client thus notices its lost connection before other clients see the expiry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Simulates a full disk for one server of a test cluster, by wrapping its file operations."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

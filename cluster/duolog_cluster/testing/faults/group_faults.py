@@ -4,8 +4,6 @@ The functions act directly on the state of the group's coordinator, so clients s
 and not only its error code.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Lets a test pause or isolate a server, fill or stall its disk, and disturb its connections."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A layer between the server's link and its socket holds the bytes back, below TLS
 server's own address, so they cannot bypass the fault as they bypass a proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 No thread blocks, so this also works for servers that share the event loop of the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

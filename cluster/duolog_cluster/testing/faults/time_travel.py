@@ -7,8 +7,6 @@ forward only for the duration of each job. It also shortens the timeouts that ar
 those of open transactions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

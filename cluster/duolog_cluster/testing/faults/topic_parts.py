@@ -3,8 +3,6 @@
 The broker serves the other topics of the request as usual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ those of chaos mode, may act on it. The requests of the brokers and of the test 
 clients pass untouched.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

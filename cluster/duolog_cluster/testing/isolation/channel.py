@@ -11,8 +11,6 @@ to them.
 The calling side imports little, and uses no function that a test is likely to mock.
 """
 
-from __future__ import annotations
-
 import _socket
 import io
 import pickle

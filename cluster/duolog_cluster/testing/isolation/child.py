@@ -5,8 +5,6 @@ which carries either the reason of a failure or the path of its socket. All othe
 stderr of this process.
 """
 
-from __future__ import annotations
-
 import atexit
 import sys
 from _thread import allocate_lock

@@ -8,8 +8,6 @@ input closes, the child deletes the data of these clusters and ends. This also h
 is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -4,8 +4,6 @@ The proxies forward method calls and attribute reads to the child process, throu
 `channel`. A server or an injected fault in the child process also appears in the test as a proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

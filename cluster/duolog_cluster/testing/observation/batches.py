@@ -5,8 +5,6 @@ module `findings` collects them. It holds its thread lock whenever it calls a pu
 module.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from contextlib import AbstractContextManager, suppress
 from functools import partial

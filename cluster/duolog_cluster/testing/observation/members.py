@@ -6,8 +6,6 @@ the member to which those partitions are assigned. The threads of all brokers us
 once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -3,8 +3,6 @@
 The methods wait until all serving brokers agree on the state of the partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ which log in as the administrator and are exempt from injected faults. If a help
 it waits, it raises an exception that describes the last state it saw.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter, deque

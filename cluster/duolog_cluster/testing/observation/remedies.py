@@ -3,8 +3,6 @@
 The advice names the settings of the client library that the tested program uses.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ..faults.exchange import Connection

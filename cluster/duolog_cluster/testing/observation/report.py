@@ -1,7 +1,5 @@
 """The state of a cluster as text, for the report of a failed test."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

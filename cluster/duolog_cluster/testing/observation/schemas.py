@@ -4,8 +4,6 @@ It reads the schemas from the registry's Kafka topic, so faults that a test inje
 registry's HTTP requests do not affect it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 The methods use the test cluster's own clients, which are exempt from injected faults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The addresses of `--duolog-cluster`, which are the same for all clusters of a run of pytest."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

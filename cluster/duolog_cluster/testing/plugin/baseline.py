@@ -3,6 +3,7 @@
 Writing only adds lines, so that the team's reasons and comments stay as they are.
 """
 
+# pluggy reads the signatures of hooks, and pytest 6.2 lacks types such as `pytest.Config`.
 from __future__ import annotations
 
 import json

@@ -7,6 +7,7 @@ Every run of pytest imports this module. To keep that cheap, it imports the othe
 only when a test runs in chaos mode.
 """
 
+# pluggy reads the signatures of hooks, and pytest 6.2 lacks types such as `pytest.Config`.
 from __future__ import annotations
 
 import os

@@ -3,8 +3,6 @@
 The test runs without faults, with subsets of the injected faults, and without faults once more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 

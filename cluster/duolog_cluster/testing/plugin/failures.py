@@ -1,7 +1,5 @@
 """Names the failure of a test in a way that survives moved lines and another formatting."""
 
-from __future__ import annotations
-
 import ast
 import linecache
 import sys

@@ -3,8 +3,6 @@
 A failure with faults never gets there: a second attempt that passes would hide it.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the arguments for a test's cluster from its `@pytest.mark.duolog` marks."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Mapping
 from types import FunctionType, ModuleType

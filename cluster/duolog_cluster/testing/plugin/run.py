@@ -1,7 +1,5 @@
 """The state of one run of a test in chaos mode: its clusters, the injected faults, its outcome."""
 
-from __future__ import annotations
-
 from _thread import allocate_lock
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

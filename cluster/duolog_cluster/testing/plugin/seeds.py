@@ -5,8 +5,6 @@ reports show the seed, as in `test_x[chaos2]`. The test itself sees its usual na
 some suites derive the names of topics from them.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager

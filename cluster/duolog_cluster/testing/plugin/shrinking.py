@@ -1,7 +1,5 @@
 """Finds the fewest injected faults that still make a test fail, as Hypothesis does for inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 

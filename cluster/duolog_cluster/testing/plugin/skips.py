@@ -3,8 +3,6 @@
 pytest keeps only the value of a `skipif` condition, so this module reads the condition's source.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import lru_cache

@@ -3,8 +3,6 @@
 The failures with the worst effects come first; with `-v`, all are listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

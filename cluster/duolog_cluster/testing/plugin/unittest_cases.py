@@ -4,8 +4,6 @@ pytest runs all three as one call, so its hooks cannot tell them apart. This mod
 the test method itself, which works with every base class.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ clock, their sessions would then expire. A server that the test pauses does lose
 because the other event loops of its cluster keep this clock running.
 """
 
-from __future__ import annotations
-
 from _thread import RLock
 from asyncio import AbstractEventLoop
 from typing import Final

@@ -3,8 +3,6 @@
 The first consumer of a test then never gets NOT_COORDINATOR, which some clients do not retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

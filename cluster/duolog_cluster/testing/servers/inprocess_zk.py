@@ -5,8 +5,6 @@ object with an attribute `port` and a method `serve`. This module only wraps the
 `ZkServer` in such an object.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Serializers call the registry with blocking HTTP requests, which would deadlock 
 test's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """Resets a test cluster without a restart: removes the topics, groups and znodes of a test."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence

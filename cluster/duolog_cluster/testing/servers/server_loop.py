@@ -1,7 +1,5 @@
 """The event loop of one test server. It can cut the connections to simulate a network partition."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final

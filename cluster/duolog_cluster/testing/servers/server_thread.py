@@ -4,8 +4,6 @@ A paused thread behaves as a process after SIGSTOP: the system still accepts con
 what clients send, and the server does nothing until it continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from threading import Event

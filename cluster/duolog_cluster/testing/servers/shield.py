@@ -9,8 +9,6 @@ thus keep the port of a killed server open. A fork handler therefore closes thes
 in the child, before `fork` returns in the parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -7,8 +7,6 @@ Without fsync, a file operation takes less time than handing it to another threa
 server's event loop therefore runs the file operations itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Starts and stops *workers*: processes of the tested program that chaos mode may kill."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

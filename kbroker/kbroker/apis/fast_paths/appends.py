@@ -4,8 +4,6 @@ Only requests that expect a response and belong to no transaction take this path
 the batches and waits for their acknowledgement, as the normal handler `DataApis.on_produce` does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -13,8 +13,6 @@ A consumer commits the same set of partitions repeatedly, so each set is decoded
 later requests for that set, this module reads only the offsets and their leader epochs.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 

@@ -14,8 +14,6 @@ If possible, the module `shared_fetch` uses a cache to answer a request that has
 All other requests go to the normal Fetch handler.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 

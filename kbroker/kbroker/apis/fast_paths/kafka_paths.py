@@ -6,8 +6,6 @@ the API versions whose layout it knows. A request in any other version goes thro
 codec and the normal handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 

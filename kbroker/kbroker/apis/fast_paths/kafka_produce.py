@@ -14,8 +14,6 @@ If all batches are acknowledged immediately and no earlier request is unanswered
 sent at once. The connection then does not need to track the request as unanswered.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 

@@ -4,8 +4,6 @@ It reads the fields of a request, and remembers the topics for which an earlier 
 connection was authorized.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from struct import Struct

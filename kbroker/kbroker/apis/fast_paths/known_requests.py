@@ -5,8 +5,6 @@ A request that sets any other field therefore takes the normal path. Name a new 
 when the fast paths of both protocols honour it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from duolog_protocol.broker.broker_messages import FetchRequest, ProduceRequest

@@ -4,8 +4,6 @@ The module `partition_sets` keeps the decoded requests. From a later request for
 partitions, this module decodes only the offsets and their leader epochs.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.broker.group_messages import OffsetCommitPartition

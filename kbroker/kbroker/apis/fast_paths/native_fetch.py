@@ -5,8 +5,6 @@ request, and are not decoded again. If possible, the module `shared_fetch` uses 
 request that has no fetch session. All other requests go to the normal Fetch handler.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.broker.broker_messages import (

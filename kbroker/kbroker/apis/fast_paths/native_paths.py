@@ -4,8 +4,6 @@ The modules `native_produce`, `native_fetch` and `native_commit` decode the byte
 requests themselves. The general codec decodes a follower's Fetch, which only skips the authorizer.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker.broker_messages import FETCH, PRODUCE

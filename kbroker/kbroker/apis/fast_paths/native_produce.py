@@ -3,8 +3,6 @@
 It encodes only responses that report no error. The module `appends` appends the batches.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker.broker_messages import ProducePartition

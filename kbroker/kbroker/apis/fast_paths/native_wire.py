@@ -9,8 +9,6 @@ It reads the list itself, which creates far fewer objects than msgpack and the c
 A long list is an attachment, and the header has its length.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from struct import Struct

@@ -6,8 +6,6 @@ request to the handler. This applies only if all the partitions exist and no off
 string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 

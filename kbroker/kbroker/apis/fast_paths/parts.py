@@ -4,8 +4,6 @@ A fast path is optimized code for a request that a client repeats. Instead of th
 handler, it uses these objects, such as the cluster metadata and the cache of Fetch responses.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from .appends import Appends

@@ -7,8 +7,6 @@ has responded to the fetches that were waiting for these records. All answers co
 `ReplicaManager.read`.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, Final

@@ -6,8 +6,6 @@ module builds the response from encoded parts that all consumers share (see the 
 records are not in memory, the request goes to the normal Fetch handler.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from ...network.fast_paths import MAX_FRAME_BYTES, FallBack

@@ -3,8 +3,6 @@
 Source: Kafka `KafkaController.elect`; KAFKA-6082.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog.zk import WatchedEvent, ZkClient

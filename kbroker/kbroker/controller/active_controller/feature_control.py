@@ -3,8 +3,6 @@
 The controller does so automatically, or for an UpdateFeatures request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from duolog_protocol.broker.cluster_messages import (

@@ -4,8 +4,6 @@ The module `controller.pure.planned_moves` decides what to ask. If a leader cann
 partitions move without a handover, which is as safe as a failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing

@@ -5,8 +5,6 @@ for it to disappear. kbroker serves only the deletion of topics that way. It lea
 znodes in place, because deleting one would tell its tool that the work is done.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

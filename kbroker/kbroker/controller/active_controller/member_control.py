@@ -3,8 +3,6 @@
 The module `metadata.membership` decides who is a member. Any broker can read the list.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

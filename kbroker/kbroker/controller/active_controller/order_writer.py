@@ -6,8 +6,6 @@ ZooKeeper transaction that deletes a topic or completes a reassignment.
 The methods raise the errors of `ZkClient`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -6,8 +6,6 @@ On a broker that is not the controller, the methods raise NOT_CONTROLLER. The mo
 Source: Kafka `ZkAdminManager`, `KafkaController.processReplicaLeaderElection`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence

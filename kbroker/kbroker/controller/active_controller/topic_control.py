@@ -6,8 +6,6 @@ elects their leaders and updates its metadata once for all of them.
 Source: Kafka `ZkAdminManager`, `TopicDeletionManager`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ to delete a topic is removed last. The znodes that permit brokers to delete logs
 `order_writer`) are written in the same transaction that deletes the topic or removes the replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final

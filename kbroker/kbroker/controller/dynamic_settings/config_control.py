@@ -7,8 +7,6 @@ it answers the request. The other brokers watch the znodes and apply the change 
 Source: Kafka `ZkAdminManager`, `AdminZkClient`, `DynamicBrokerConfig`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Reads the settings of groups (`/config/groups`) into the broker's metadata when they change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from urllib.parse import unquote

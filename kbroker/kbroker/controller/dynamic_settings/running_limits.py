@@ -3,8 +3,6 @@
 Source: Kafka `DynamicListenerConfig`, `DynamicConnectionQuota`, `LogCleaner.reconfigure`.
 """
 
-from __future__ import annotations
-
 from ...network.limits import Limits
 from ...security.settings import address_limits
 from ...storage.manager.log_cleaner import LogCleaner

@@ -3,8 +3,6 @@
 For example, a change of `log.retention.ms` reaches each topic that has no `retention.ms`.
 """
 
-from __future__ import annotations
-
 from ...metadata.metadata_image import MetadataImage, TopicImage
 from ..broker_settings import BrokerSettings
 from ..control_plane import DataPlane

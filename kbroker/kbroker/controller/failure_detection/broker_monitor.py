@@ -5,8 +5,6 @@ Each broker therefore has a connection to every other broker, and sends a small 
 tick. This module only collects the results. The module `controller.pure.liveness` decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

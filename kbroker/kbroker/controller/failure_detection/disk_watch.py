@@ -8,8 +8,6 @@ Time is counted in *ticks*, each a fixed fraction of `broker.session.timeout.ms`
 `controller.pure.liveness`).
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from typing import Final
 

@@ -9,8 +9,6 @@ librdkafka also loses a second or two if a broker leaves the metadata before its
 moved to their new leaders. Responses therefore list the dead broker a little longer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress

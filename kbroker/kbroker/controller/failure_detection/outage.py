@@ -7,8 +7,6 @@ neither zkserver nor a majority of the brokers. The function `controller.lifecyc
 implements this rule.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

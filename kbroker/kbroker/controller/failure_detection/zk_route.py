@@ -10,8 +10,6 @@ The probe is a sync, because a server whose disk hangs still answers pings, but 
 The limit doubles after every third failure, so that slow servers get the time that they need.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

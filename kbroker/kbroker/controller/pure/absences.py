@@ -6,8 +6,6 @@ controller has missed its registration for a whole session timeout, without losi
 to zkserver. This module knows nothing about probes and verdicts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ...metadata.metadata_image import MetadataImage

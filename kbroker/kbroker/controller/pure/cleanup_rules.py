@@ -5,8 +5,6 @@ clock. If the brokers differ, none of them can know which one is right, so the v
 most records apply. The module also decides which topics are compacted early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 

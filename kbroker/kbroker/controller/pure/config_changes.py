@@ -3,8 +3,6 @@
 Source: Kafka `ConfigAdminManager.prepareIncrementalConfigs`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from duolog_protocol.broker.admin_messages import ConfigChange, ConfigOperation, ConfigType

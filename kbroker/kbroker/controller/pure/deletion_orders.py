@@ -13,8 +13,6 @@ If an unassigned log has records and no deletion order, the broker *sets it asid
 log's directory, and keeps it for an operator. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from enum import Enum, auto

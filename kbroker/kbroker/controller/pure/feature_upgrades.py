@@ -4,8 +4,6 @@ Every broker must support a new level. A broker that has replicas and is not reg
 upgrade, because it may return with an older release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from duolog_protocol.broker.cluster_messages import FeatureUpdate

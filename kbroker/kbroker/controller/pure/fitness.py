@@ -4,8 +4,6 @@ All brokers derive this from the reports in the registrations (see `liveness`), 
 broker is unfit only in comparison with others: a fault that all brokers share moves no leadership.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import combinations

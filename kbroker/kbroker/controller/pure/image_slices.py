@@ -4,8 +4,6 @@ The controller elects the leaders of one slice at a time, so a large cluster doe
 event loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

@@ -3,8 +3,6 @@
 Source: KIP-497 (AlterPartition), KIP-903 (broker epochs in the ISR).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from duolog_protocol.error_codes import KafkaErrorCode

@@ -20,8 +20,6 @@ never elected. The controller also never shrinks an ISR so far that only silent 
 Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from duolog_protocol.broker.min_isr import effective_min_isr

@@ -44,8 +44,6 @@ While ZooKeeper is unreachable, the function `outage_verdict` decides from the a
 brokers whether this broker must stop leading.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final

@@ -22,8 +22,6 @@ leaders blames neither. A wrong verdict costs a failover, but no records: see `a
 Source: PreVote and CheckQuorum of etcd/raft.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from enum import Enum, auto

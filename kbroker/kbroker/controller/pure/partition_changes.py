@@ -4,8 +4,6 @@ Source: Kafka `ZkAdminManager.createPartitions`,
 `KafkaController.processReplicaLeaderElection`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from enum import IntEnum
 

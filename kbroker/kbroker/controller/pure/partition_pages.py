@@ -3,8 +3,6 @@
 Source: Kafka `DescribeTopicPartitionsRequestHandler`; KIP-966.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker.cluster_messages import (

@@ -6,8 +6,6 @@ prepare, and decides again in the round after the answer. It therefore never wai
 and a new controller has no state to recover. `replication.pure.handover` has the leader's side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Final
 

@@ -10,8 +10,6 @@ limit.
 Source: Kafka `KafkaController`, `PartitionStateMachine`, `AdminZkClient`.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -18,8 +18,6 @@ because of an older assignment.
 Source: KIP-455; Kafka `KafkaController.onPartitionReassignment`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from duolog_protocol.error_codes import KafkaErrorCode

@@ -11,8 +11,6 @@ values shows which side was restored:
   ZooKeeper's data is an older copy. The broker then stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ Meanwhile the broker publishes its inventory in ephemeral znodes, for `duolog cl
 neither registers nor reads access rules, so it serves no records and grants nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -5,8 +5,6 @@ asked with ApiVersions. A broker counts as supported until it answers, because i
 outlive it, and because a cluster must not drop a supported broker that is merely slow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Mapping

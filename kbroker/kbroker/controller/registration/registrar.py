@@ -4,8 +4,6 @@ Source: Kafka `KafkaZkClient`. KAFKA-4277 describes the case that the registrati
 previous session still exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

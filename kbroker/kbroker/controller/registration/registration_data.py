@@ -1,7 +1,5 @@
 """The data with which a broker registers in zkserver."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from duolog_protocol.tuples import NamedTuple

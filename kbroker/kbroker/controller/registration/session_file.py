@@ -5,8 +5,6 @@ keep the broker from registering until the session expires. Closing it is safe, 
 the directory proves that the previous process has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

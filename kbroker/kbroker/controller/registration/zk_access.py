@@ -8,8 +8,6 @@ Source: KIP-38 and KIP-515. The method `close_znodes` sets the brokers' ACL on a
 of the cluster, as Kafka's `ZkSecurityMigrator` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from ssl import SSLContext

@@ -6,8 +6,6 @@ znodes. A limit on the chroot or its parents may have been set by the operator o
 the broker only logs a warning about it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Source: Kafka `GroupMetadataManager.maybeConvertOffsetCommitError` and `storeGroup`.
 """
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import KafkaErrorCode
 
 

@@ -3,8 +3,6 @@
 Source: Kafka `GroupMetadataManager.partitionFor`, Java `String.hashCode`.
 """
 
-from __future__ import annotations
-
 from .name_caches import name_cache
 
 

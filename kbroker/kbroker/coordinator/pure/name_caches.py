@@ -5,8 +5,6 @@ keys that no client uses any more. The broker therefore empties these caches eve
 keys that are still in use are cached again by the next requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, cast

@@ -6,8 +6,6 @@ long. This module then accepts only expressions that need little backtracking, a
 same in RE2 and in `re`.
 """
 
-from __future__ import annotations
-
 import re
 from importlib.util import find_spec
 from typing import Any, Final

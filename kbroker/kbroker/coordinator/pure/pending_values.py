@@ -7,8 +7,6 @@ commits first. This matches compaction, which also keeps the later record.
 Source: Kafka `GroupMetadata.completePendingTxnOffsetCommit`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 

@@ -4,8 +4,6 @@ All records of such a batch have the same timestamp and no headers. The bytes eq
 general encoder `BatchBuilder` produces. The build compiles this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final

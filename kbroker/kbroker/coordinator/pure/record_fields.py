@@ -1,7 +1,5 @@
 """Fields of the keys and values in the internal topics, in Kafka's encoding."""
 
-from __future__ import annotations
-
 from duolog_protocol.broker import fields
 
 

@@ -9,8 +9,6 @@ A batch that has timed out is in the log, but is not acknowledged yet. Its callb
 so that no client waits any longer. It still takes effect when it commits, as it would in a replay.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple

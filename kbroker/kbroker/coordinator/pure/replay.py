@@ -9,8 +9,6 @@ last, each wrapped in an `InTransaction` object, so that it still waits for its 
 Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -5,8 +5,6 @@ returns. Each heartbeat postpones the deadline of a session. This is cheap, beca
 is only noted in the timer, and the heap stays unchanged.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from typing import Final, Protocol

@@ -8,8 +8,6 @@ decoded only when they are read, or when another client or a lower offset follow
 For speed, the build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final

@@ -11,8 +11,6 @@ topic, even before the tombstone of that offset is written.
 Source: Kafka `GroupMetadata.offsets`, `GroupMetadataManager.getOffsets`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from duolog_protocol.broker.activity_messages import OffsetHistory

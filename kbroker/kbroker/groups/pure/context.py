@@ -4,8 +4,6 @@ All groups in one partition of `__consumer_offsets` share them, in one object of
 `GroupContext`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog_protocol.tuples import NamedTuple

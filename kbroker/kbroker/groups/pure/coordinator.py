@@ -10,8 +10,6 @@ caller provides the clock.
 Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter

@@ -14,8 +14,6 @@ interface `GroupProtocol`.
 Source: Kafka `GroupMetadata`, KIP-211 (expiry of offsets), KIP-848 (online migration).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

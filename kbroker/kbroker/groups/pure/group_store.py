@@ -9,8 +9,6 @@ A group has at most one append in flight, and repeats it until it succeeds. The 
 has a prefix of the group's records.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

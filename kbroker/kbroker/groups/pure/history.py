@@ -1,7 +1,5 @@
 """The latest changes of a group's members, which explain its rebalances. They are not stored."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker.activity_messages import GroupChange

@@ -6,8 +6,6 @@ choose their ids, so both the number of entries and the length of each text are 
 For speed, the build compiles this module with mypyc.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.broker.activity_messages import (

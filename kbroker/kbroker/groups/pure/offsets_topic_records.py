@@ -26,8 +26,6 @@ Source: Kafka `OffsetCommitKey.json`, `OffsetCommitValue.json`, `GroupMetadataKe
 `GroupMetadataValue.json`.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode
 from struct import Struct
 from sys import intern

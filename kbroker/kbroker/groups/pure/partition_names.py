@@ -1,7 +1,5 @@
 """Two type aliases for committed offsets: a topic with a partition, and a lookup of topic ids."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 PartitionName = tuple[str, int]

@@ -7,8 +7,6 @@ group's type. A type overrides a default method only if it has the feature in qu
 Source: Kafka `org.apache.kafka.coordinator.group.Group`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence, Sized
 from typing import ClassVar, Final

@@ -3,8 +3,6 @@
 The broker's optimized code for repeated commits (`apis.fast_paths`) passes it to the coordinator.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from duolog_protocol.broker.group_messages import OffsetCommitRequest

@@ -3,8 +3,6 @@
 Source: Kafka `AdminUtils.assignReplicasToBrokers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import chain, count, zip_longest
 

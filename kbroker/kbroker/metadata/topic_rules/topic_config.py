@@ -4,8 +4,6 @@ The settings are those of Kafka 3.9 and 4.4 (`TopicConfig`, `LogConfig`) and `du
 Kafka does not have.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace

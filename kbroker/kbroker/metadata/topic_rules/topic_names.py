@@ -1,7 +1,5 @@
 """Check topic names. Source: Kafka `Topic.validate`, `Topic.hasCollision`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -11,8 +11,6 @@ finisher's bytes do not count against the others. The total stays below the limi
 Source: Kafka `SimpleMemoryPool` (KIP-72), which allocates a whole request at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from duolog_protocol.tuples import NamedTuple

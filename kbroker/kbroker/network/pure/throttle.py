@@ -7,8 +7,6 @@ are the replicas in the topic settings `leader.replication.throttled.replicas` a
 Source: KIP-73.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -13,8 +13,6 @@ with that fetch.
 Source: KIP-227; Kafka `FetchSession`. Unlike in Kafka, a fetch session belongs to its connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Iterable, Sequence
 from typing import Final
 

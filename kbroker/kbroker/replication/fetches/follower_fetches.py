@@ -14,8 +14,6 @@ most one waiting fetch at the leader: a new fetch replaces the waiting one.
 Source: KIP-227; Kafka `FetchSession`. Unlike in Kafka, an answered partition leaves the session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ So a fetch of that kind gets an empty batch only if no record follows it, and on
 wait. Other clients with these versions need that batch to reach the end of the log.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

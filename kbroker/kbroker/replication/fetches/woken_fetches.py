@@ -4,8 +4,6 @@ It does so at the end of the current turn of the event loop, so that one respons
 of that turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..pure.purgatory import Purgatory

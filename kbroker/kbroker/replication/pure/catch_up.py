@@ -8,8 +8,6 @@ This module also computes a throttle for producers that write faster than the IS
 is the live migration of a virtual machine, which slows a guest that outruns the copy.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

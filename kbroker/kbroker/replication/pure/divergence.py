@@ -11,8 +11,6 @@ move such a log to the leader's start before it fetches (`answer_applier`).
 Source: KIP-101, KIP-279, KIP-595; Kafka `AbstractFetcherThread.getOffsetTruncationState`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 

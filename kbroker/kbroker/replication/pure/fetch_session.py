@@ -25,8 +25,6 @@ partition may have another leader epoch by now (KAFKA-7786, KAFKA-13207).
 Source: KIP-227; Kafka `FetchSessionHandler`. The module `follower_fetches` is the leader's side.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from enum import Enum, auto
 from typing import Final, NamedTuple

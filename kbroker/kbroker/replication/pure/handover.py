@@ -19,8 +19,6 @@ resumed.
 Source: leadership transfer in Raft (Ongaro's dissertation, section 3.10).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from enum import Enum, IntEnum, auto
 from typing import Final

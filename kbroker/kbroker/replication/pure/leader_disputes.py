@@ -7,8 +7,6 @@ answers the disputed fetches with `CUT_OFF`, and its followers report it as stal
 `controller.pure.liveness`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Final
 

@@ -6,8 +6,6 @@ topic can forbid the conversion.
 Source: Kafka `KafkaApis.handleFetchRequest`.
 """
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import FIRST_FETCH_WITH_BATCHES
 

@@ -17,8 +17,6 @@ Source: Kafka `Partition`; KIP-101, KIP-497 (maximal ISR), KIP-903 (broker epoch
 progress below `min.insync.replicas`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple

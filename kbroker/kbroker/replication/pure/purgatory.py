@@ -6,8 +6,6 @@ all deadlines, so that an operation needs no timer and no task. Source: Kafka
 `DelayedOperationPurgatory`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Hashable, Sequence
 from typing import Any, Protocol

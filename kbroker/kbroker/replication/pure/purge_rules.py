@@ -18,8 +18,6 @@ does. So a compacted log from before such an election is copied again.
 Source: Redpanda's coordinated compaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -50,8 +50,6 @@ could still add the replica to the ISR because of a fetch from before the loss (
 Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
 """
 
-from __future__ import annotations
-
 from enum import Enum, Flag, auto
 from typing import Final
 

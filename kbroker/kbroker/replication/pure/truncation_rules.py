@@ -7,8 +7,6 @@ The module `divergence` finds where two logs differ, and `answer_applier` carrie
 Source: KIP-101, KIP-279. Kafka truncates without these checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 

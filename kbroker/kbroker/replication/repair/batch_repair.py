@@ -5,8 +5,6 @@ repair fails, `replication.pure.replica_health` makes the replica copy the whole
 broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial

@@ -4,8 +4,6 @@ The state machine in `replication.pure.replica_health` decides whether a log is 
 it is, or set aside and copied again. This module never gives a replica a role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final, Protocol

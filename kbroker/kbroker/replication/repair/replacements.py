@@ -13,8 +13,6 @@ In the last case, the records that the election has given up move into a copy of
 operator may want to restore. The module `set_aside_upkeep` deletes the rest after a comparison.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

@@ -9,8 +9,6 @@ This module also lists the log ends and defects that the broker reports to the c
 elections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 

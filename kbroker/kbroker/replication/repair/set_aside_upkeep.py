@@ -7,8 +7,6 @@ module compares the copy with the log, once after each start of the broker. The 
 or after the topic's retention time.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: Kafka `StandardAuthorizerData`, `Authorizer.authorizeByResourceType`, `AclBindingFilter`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@ This module stores the throttle time in the field `throttle_ms` of the request's
 the module `check`). The response reports it to the client as `throttle_time_ms`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ elements, such as topics, from the request. It then registers a function that la
 for these elements to the response. Handlers therefore contain no access checks.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final

@@ -7,8 +7,6 @@ becomes the user. A session token is covered by the signature, but has no meanin
 Source: AWS Signature Version 4 with query parameters; the README of aws-msk-iam-auth.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

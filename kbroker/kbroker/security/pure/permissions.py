@@ -8,8 +8,6 @@ no rule.
 Source: Kafka `KafkaApis`, `ControllerApis`, `AuthHelper`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple

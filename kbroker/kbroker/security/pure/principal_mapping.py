@@ -1,7 +1,5 @@
 """Derives user names from the subjects of certificates. Source: KIP-371."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Final

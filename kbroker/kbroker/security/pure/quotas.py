@@ -8,8 +8,6 @@ by all connections with that id. A quota for both is shared by the connections t
 Source: KIP-13, KIP-55 (precedence), KIP-546, KIP-599, KIP-612.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import ip_address
 from math import ceil

@@ -5,8 +5,6 @@ The class `Rights` answers whether the principal of one connection may perform a
 caches its answers until the ACLs change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

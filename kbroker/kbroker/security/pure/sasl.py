@@ -13,8 +13,6 @@ Source: RFC 4616 (PLAIN), RFC 5802 and 7677 (SCRAM), RFC 7628 (OAUTHBEARER). As 
 passwords are UTF-8 without normalization.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

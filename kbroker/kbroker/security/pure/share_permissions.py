@@ -6,8 +6,6 @@ permissions, and the module `permissions` checks them.
 Source: Kafka `KafkaApis`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

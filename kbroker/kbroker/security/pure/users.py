@@ -9,8 +9,6 @@ those in ZooKeeper. A deletion is stored, so the user does not return at the nex
 Source: RFC 5802, section 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ Decoding raises ValueError, whose text never contains the data.
 Source: Kafka 3.9 `ZkData`, `ScramCredentialUtils`, `Sanitizer`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode, b64encode

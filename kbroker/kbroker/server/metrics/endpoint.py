@@ -4,8 +4,6 @@ A broker with thousands of partitions has tens of thousands of values. The endpo
 renders them in short slices, and the broker serves other requests between two slices.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from http import HTTPStatus

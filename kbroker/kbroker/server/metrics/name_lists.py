@@ -1,7 +1,5 @@
 """Shortens the lists of names in the texts of problems."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

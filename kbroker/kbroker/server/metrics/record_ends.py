@@ -4,8 +4,6 @@ Most consumers commit the offset after their last record. On a transactional top
 below the high watermark, so a lag that is measured from the high watermark never reaches 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 

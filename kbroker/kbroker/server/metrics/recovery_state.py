@@ -1,7 +1,5 @@
 """Finds out how far a broker is with opening its logs, for its own log and for health checks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from duolog_protocol.tuples import NamedTuple

@@ -1,7 +1,5 @@
 """The metrics of share groups, from the leaders of partitions and from the coordinators."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Final

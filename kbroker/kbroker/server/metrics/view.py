@@ -1,7 +1,5 @@
 """The interface through which the metrics read the parts of a running broker."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ...apis.share_apis import ShareApis

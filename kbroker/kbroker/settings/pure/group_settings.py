@@ -1,7 +1,5 @@
 """Settings of the group coordinator, with Kafka's names."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Settings of share groups: the defaults of the broker, which each group can replace."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 

@@ -5,8 +5,6 @@ between two batches. The headers do not show which offsets compaction has remove
 the consumer acknowledges those as gaps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT, iter_headers

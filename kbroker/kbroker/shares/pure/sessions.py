@@ -5,8 +5,6 @@ Each request of a session has the next epoch. The epoch 0 opens a session, and -
 Source: KIP-932, Kafka `ShareSessionCache`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.broker.share_messages import FINAL_EPOCH, FIRST_EPOCH

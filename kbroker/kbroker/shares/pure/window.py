@@ -15,8 +15,6 @@ again. The caller then stores the result of the method `snapshot`.
 Source: KIP-932, KIP-1206 (record limit), KIP-1222 (renew), Kafka `SharePartition`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -18,8 +18,6 @@ read a part of it, so the tombstones after it stay too. Otherwise deleted keys w
 Source: Kafka `LogCleaner` (`Cleaner.cleanInto`, `shouldRetainRecord`), KIP-534.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -13,8 +13,6 @@ and for the largest batch in its stored form.
 Source: Kafka `LogCleaner` (`Cleaner.doClean`).
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing, suppress

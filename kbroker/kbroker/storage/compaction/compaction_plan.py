@@ -10,8 +10,6 @@ replicated or durable, or in an open transaction. The two marked offsets are the
 Source: Kafka `LogCleanerManager.cleanableOffsets`, `LogToClean`, `Cleaner.groupSegmentsBySize`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

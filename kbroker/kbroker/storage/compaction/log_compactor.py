@@ -6,8 +6,6 @@ puts it in the place of the old segments. The method `stop` ends the compaction 
 truncated or closed, so that only one thread renames the files of a log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from duolog_runtime.disk.files import Files

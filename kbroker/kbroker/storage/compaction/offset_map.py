@@ -8,8 +8,6 @@ ends at the first record that did not fit, and the next compaction continues the
 Source: Kafka `SkimpyOffsetMap`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.batches.batch_headers import HEADER_BYTES, BatchHeader, CorruptBatchError

@@ -6,8 +6,6 @@ the log has caught up with. Both files are in the directory of the log, so that 
 segments when an operator copies or restores them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

@@ -16,8 +16,6 @@ replacement before it, and completes it afterwards.
 Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from duolog_protocol.errors import CorruptRecordError

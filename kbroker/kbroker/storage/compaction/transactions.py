@@ -6,8 +6,6 @@ all records of that transaction were removed, because consumers need the marker 
 Source: Kafka `CleanedTransactionMetadata`, KIP-98.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ of another broker, and a log under another partition's name, even if `meta.prope
 or edited. The functions block and raise OSError.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

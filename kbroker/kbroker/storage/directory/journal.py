@@ -13,8 +13,6 @@ being cleared.
 Source: the journal of Apache BookKeeper. `FORMAT.md` describes the file format.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress

@@ -8,8 +8,6 @@ The file has two slots that are overwritten in turn, so a write needs no space o
 torn write leaves the other slot. `FORMAT.md` describes the file format.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from struct import Struct
 from typing import Final

@@ -14,8 +14,6 @@ These events count as losses:
 Source: KIP-966, which counts every unclean shutdown as a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: CockroachDB's ballast file.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from contextlib import closing, suppress

@@ -9,8 +9,6 @@ Recovery depends on two rules. A recovery point is written only after the data b
 The clean-shutdown file is removed, durably, before any log is opened (KAFKA-10471).
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

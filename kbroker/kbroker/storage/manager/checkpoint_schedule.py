@@ -7,8 +7,6 @@ A segment roll runs in the event loop, where it writes a producer snapshot and s
 epochs. This module does the slow parts of a roll beforehand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

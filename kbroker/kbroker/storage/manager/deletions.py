@@ -4,8 +4,6 @@ Such a job alternates between the event loop, which decides, and a thread, which
 file operations.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

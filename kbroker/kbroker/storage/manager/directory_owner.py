@@ -3,8 +3,6 @@
 The functions do blocking file I/O.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

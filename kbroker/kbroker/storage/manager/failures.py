@@ -5,8 +5,6 @@ A sync is never retried: it could succeed although the kernel has dropped the un
 Source: Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

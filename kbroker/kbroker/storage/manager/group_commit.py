@@ -11,8 +11,6 @@ round at a time, and a slow round delays only its own logs.
 Those syncs count toward the write-back, and the logs return to the journal as soon as it has room.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The interfaces through which `LogManager` reports disk events and schedules delayed calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

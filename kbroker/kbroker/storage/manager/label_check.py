@@ -9,8 +9,6 @@ A removed file stays writable through its descriptor, so the broker would acknow
 no restart finds. The check therefore also lists the files of each log.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import Final

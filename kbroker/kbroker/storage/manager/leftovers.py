@@ -4,8 +4,6 @@ After the rename, a deletion is only clean-up. A protected or busy directory the
 warning, and never stops the broker. The methods block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 

@@ -21,8 +21,6 @@ broker restarts. It continues to compact the other logs.
 Source: Kafka `LogCleaner`, `LogCleanerManager.grabFilthiestCompactedLog`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ writes the checkpoints of single logs.
 Source: Kafka `LogManager`.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable, Collection, Mapping

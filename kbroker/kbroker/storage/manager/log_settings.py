@@ -1,7 +1,5 @@
 """Derives the settings of a log from those of its topic."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ...metadata.topic_rules.topic_config import Durability, TopicConfig

@@ -1,7 +1,5 @@
 """Reads and writes the broker's copy of the cluster metadata. The functions block."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 

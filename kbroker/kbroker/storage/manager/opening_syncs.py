@@ -4,8 +4,6 @@ One thread recovers the logs in turn, because they share the checkpoints and the
 On a slow disk, that thread would mostly wait for syncs, which concern only one log each.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial

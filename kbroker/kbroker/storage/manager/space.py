@@ -11,8 +11,6 @@ as a write of a coordinator, of recovery or of a checkpoint, the broker deletes 
 this write can succeed. The broker then refuses producers until the disk has room again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial

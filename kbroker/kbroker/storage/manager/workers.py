@@ -7,8 +7,6 @@ A slow disk only keeps up if it gets many syncs at once, while on a fast disk mo
 just compete for the CPU. The number of threads that sync files therefore follows the sync time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ segments of the full one are synced. If that takes longer than filling the other
 is full until the write-back has caught up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice

@@ -8,8 +8,6 @@ new.
 The work runs in steps, uses no open log, and raises OSError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum, auto

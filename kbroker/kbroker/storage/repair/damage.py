@@ -4,8 +4,6 @@ The checksum of a batch covers neither its base offset nor its leader epoch. The
 therefore compared with the offsets and epochs that the log expects at that place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Final

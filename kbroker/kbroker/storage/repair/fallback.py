@@ -6,8 +6,6 @@ the directory, so a crash never leaves a part of the log. The module
 `replication.repair.replacements` decides when either happens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog_protocol.types import TopicPartition

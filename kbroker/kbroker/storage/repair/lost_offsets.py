@@ -8,8 +8,6 @@ If a sole replica can't know its former end, it skips to its *ceiling*, which zk
 the log can reach it (see `server.offset_ceilings`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from contextlib import closing

@@ -7,8 +7,6 @@ never overwrites a valid batch with a different one. If the write is interrupted
 merely still damaged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import Final

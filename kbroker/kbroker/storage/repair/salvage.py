@@ -5,8 +5,6 @@ show them to an operator, and to count those that the live log lacks. The functi
 no open log, so any thread may call them. They raise OSError.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Generator, Iterator

@@ -8,8 +8,6 @@ named `TOPIC-PARTITION.TIME-CAUSE`, and contains ordinary segment files. A whole
 segment is moved by renaming it. Bytes are copied only if a part of a segment must be set aside.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence

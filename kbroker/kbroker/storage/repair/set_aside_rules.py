@@ -7,8 +7,6 @@ moment when it was set aside, not from the timestamps of its records, so that an
 to rescue old records too.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from duolog_protocol.tuples import NamedTuple

@@ -8,8 +8,6 @@ log that never had an aborted transaction has no such file.
 Source: Kafka `TransactionIndex`, KIP-98.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import closing

@@ -9,8 +9,6 @@ its offset. Earlier releases do that too, because they delete all `.tmp` files o
 start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from struct import Struct

@@ -11,8 +11,6 @@ It then deletes the checkpoints that neither a recovery nor a truncation will ne
 run in the thread that also truncates the log, so that a later truncation finds their files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Final

@@ -9,8 +9,6 @@ new end.
 Source: KIP-101, KIP-279, Kafka `LeaderEpochFileCache`; KAFKA-7415, KAFKA-10706.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Restore the producer state and the aborted transactions of a log from its files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial

@@ -11,8 +11,6 @@ uses the last entry of each producer id.
 A missing or damaged snapshot is ignored; more of the log is then replayed.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from contextlib import suppress

@@ -13,8 +13,6 @@ requests that add partitions share one record, because several leaders send them
 Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-360, KIP-890.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import groupby

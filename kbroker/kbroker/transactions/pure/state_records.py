@@ -22,8 +22,6 @@ that the producer had before its current epoch.
 Source: Kafka `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct, pack
 from typing import Final

@@ -24,8 +24,6 @@ NONE means that the request repeats one that has succeeded.
 Source: Kafka `TransactionCoordinator`, `TransactionMetadata`, KIP-98, KIP-890.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -8,8 +8,6 @@ it is closed.
 The functions call Python's low-level module `nt`, so that the mocks of a test do not reach them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import msvcrt

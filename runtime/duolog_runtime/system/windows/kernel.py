@@ -1,7 +1,5 @@
 """The functions of Windows' C interface that Python does not offer, with their types."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from ctypes import c_int, c_int64, c_size_t, c_ssize_t, c_uint32, c_uint64, c_void_p, c_wchar_p

@@ -5,8 +5,6 @@ during `accept` (CPython's issue 93821). This is the selector loop instead, with
 weaknesses: a limit of 512 sockets, and a wait that Ctrl-C does not end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import selectors

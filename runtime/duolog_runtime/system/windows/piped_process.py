@@ -1,7 +1,5 @@
 """A child process with pipes, for any event loop. On Windows, only the proactor can start one."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Processes on Windows: job objects, the parent process, stdin, and limits."""
 
-from __future__ import annotations
-
 import _winapi
 import ctypes
 import msvcrt

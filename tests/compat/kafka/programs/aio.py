@@ -1,7 +1,5 @@
 """The scenarios with aiokafka."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

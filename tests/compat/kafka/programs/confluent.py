@@ -1,7 +1,5 @@
 """The scenarios with confluent-kafka, which is librdkafka's client for Python."""
 
-from __future__ import annotations
-
 import functools
 import sys
 import time

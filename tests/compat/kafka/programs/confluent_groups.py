@@ -1,7 +1,5 @@
 """The scenarios about the consumer protocol (KIP-848) with confluent-kafka."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from confluent_kafka.admin import NewTopic

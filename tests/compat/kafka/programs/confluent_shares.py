@@ -1,7 +1,5 @@
 """The scenarios about share groups with confluent-kafka. Each group has the name of its topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any

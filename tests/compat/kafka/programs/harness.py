@@ -9,8 +9,6 @@ is `version VERSION`.
 This module needs only the standard library of any Python that a client supports.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

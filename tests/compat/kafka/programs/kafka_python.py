@@ -1,7 +1,5 @@
 """The scenarios with kafka-python 2 and 3."""
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One interface for the admin clients of kafka-python 2 and 3."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import kafka

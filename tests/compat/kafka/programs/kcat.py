@@ -3,8 +3,6 @@
 kcat has no calls of administration; the program creates its topics with confluent-kafka.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The programs with aiokafka, whose errors in a transaction are all fatal."""
 
-from __future__ import annotations
-
 import asyncio
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, ConsumerRebalanceListener, TopicPartition

@@ -1,7 +1,5 @@
 """The programs with kafka-python."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """The programs with duolog's client."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A call of `Admin` handles all its items, and its results are safe to pass to the next call."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

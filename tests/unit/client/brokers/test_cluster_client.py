@@ -1,7 +1,5 @@
 """`ClusterClient` with scripted brokers on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The merged metadata never returns to a former leader."""
 
-from __future__ import annotations
-
 from duolog.brokers.pure.cluster_metadata import ClusterMetadata
 from duolog_protocol.broker import broker_messages as m
 

@@ -1,7 +1,5 @@
 """Coordinators that are missing, or are forgotten while another request uses them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Clients follow leaders, detect truncated logs, and read from the replica in their rack."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog import LogTruncationError, NewTopic, OffsetAndMetadata, OffsetOutOfRangeError

@@ -1,7 +1,5 @@
 """The usual mistakes in the setup of a cluster end in an error or a warning that names them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -6,8 +6,6 @@ groups and for administration raise retriable codes that no broker sends to them
 follows the rule of the code there.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

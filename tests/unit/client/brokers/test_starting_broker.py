@@ -1,7 +1,5 @@
 """A new client connects to a broker whose port is open, but which has not registered yet."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The way to a cluster changes or fails: what the clients revise, repeat and report."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

@@ -1,7 +1,5 @@
 """The shared timer of a client, its time limits, and the iterations of a `Worker`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from functools import partial

@@ -1,7 +1,5 @@
 """A client that reaches the port of another server says so at once, and names the right port."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The assignors: worked examples, rules for random groups, and comparison with Kafka's clients."""
 
-from __future__ import annotations
-
 import random
 import warnings
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`Consumer` with scripted brokers on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

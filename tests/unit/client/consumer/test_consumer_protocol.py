@@ -1,7 +1,5 @@
 """The bytes of subscriptions and assignments, compared with those of Kafka's clients."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

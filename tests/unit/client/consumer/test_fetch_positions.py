@@ -1,7 +1,5 @@
 """Positions of a consumer: the next record to return in all states of a partition."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

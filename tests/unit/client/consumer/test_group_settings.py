@@ -1,7 +1,5 @@
 """Settings of group members, and a broker without consumer groups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

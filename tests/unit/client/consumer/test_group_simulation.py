@@ -7,8 +7,6 @@
 - when the failures end, each partition has exactly one reader, and nothing moves any more.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Records in progress: what commits, rebalances and `stop` do with them, and whose turn it is."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

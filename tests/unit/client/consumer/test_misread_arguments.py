@@ -1,7 +1,5 @@
 """Values that a consumer or producer could misread are understood or refused."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from types import SimpleNamespace

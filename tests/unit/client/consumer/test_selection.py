@@ -1,7 +1,5 @@
 """A program changes its partitions and positions. The simulation `calls` draws further orders."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

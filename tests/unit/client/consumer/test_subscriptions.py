@@ -1,7 +1,5 @@
 """A member gets the partitions of its topics, although a broker first gives other answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog import BrokerNotAvailableError

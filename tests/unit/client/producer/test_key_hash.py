@@ -1,7 +1,5 @@
 """Partitions of keys equal those of Kafka: vectors of Kafka's own test, and others."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The batches of one partition: when each may be sent, and what responses prove."""
 
-from __future__ import annotations
-
 from duolog.delivery_errors import DeliveryUnknownError, RecordExpiredError
 from duolog.producer.pure.partition_queue import PRODUCER_EPOCH_LAST, PartitionQueue
 from duolog.producer.pure.producer_batch import ProducerBatch

@@ -1,7 +1,5 @@
 """`Producer` with scripted brokers on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import weakref

@@ -10,8 +10,6 @@ these are lost, or arrive much later, after newer ones. In all cases:
 - the records are stored in the order in which they were sent.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

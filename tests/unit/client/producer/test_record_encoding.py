@@ -1,7 +1,5 @@
 """`BatchEncoder` creates the same bytes as `BatchBuilder`."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Transactions of `Producer`, `Consumer` and `Admin`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How recipes end while no server is reachable, and how an election survives a lost connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,8 +1,6 @@
 """Locks with a real server: order, exclusion, expired sessions, lost responses, cancellation,
 fencing."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

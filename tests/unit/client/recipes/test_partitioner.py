@@ -1,7 +1,5 @@
 """`SetPartitioner` with a real server, and its pure functions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

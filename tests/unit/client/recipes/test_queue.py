@@ -1,7 +1,5 @@
 """Queues with a real server: order, waiting, expired sessions, lost responses, cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

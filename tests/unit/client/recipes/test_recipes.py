@@ -1,7 +1,5 @@
 """Semaphore, election, barriers, counter, party and lease with a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from datetime import UTC, datetime, timedelta

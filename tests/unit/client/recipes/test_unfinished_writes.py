@@ -1,7 +1,5 @@
 """A recipe finishes, reverts or reports a write that a timeout or cancellation interrupts."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

@@ -1,7 +1,5 @@
 """`watch_data`, `watch_children` and `TreeCache` with a real server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Event streams with a real server: reconnects, `after_zxid`, compaction, the end of a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Calls and watches when connections and sessions end."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Requests that zkserver cannot accept fail alone: the client refuses them before it sends them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ A model server has a history of transactions with several events each. Connectio
 also between two events of one transaction and during a replay.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The pure part of a session: hosts, deadlines and states."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """`WatchRegistry`: which watchers receive an event, and which watches are registered again."""
 
-from __future__ import annotations
-
 from duolog.zk.pure.watches import (
     MAX_SET_WATCHES_BYTES,
     PersistentWatch,

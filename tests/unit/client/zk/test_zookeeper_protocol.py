@@ -1,7 +1,5 @@
 """What `ZkClient` does only in ZooKeeper's protocol."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A connection to a broker for tests of its administration."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Administration of partitions, leaders, logs and the cluster, through a broker's port."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import urlsafe_b64decode

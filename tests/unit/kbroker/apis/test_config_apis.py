@@ -1,7 +1,5 @@
 """Settings of topics and brokers: described with their sources, and changed at run time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from functools import partial

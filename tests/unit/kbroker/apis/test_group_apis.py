@@ -1,7 +1,5 @@
 """The group apis as a client uses them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

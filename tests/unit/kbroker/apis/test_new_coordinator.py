@@ -1,7 +1,5 @@
 """OffsetFetch reaches a broker that does not have the coordinator's role."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

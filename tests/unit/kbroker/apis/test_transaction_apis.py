@@ -1,7 +1,5 @@
 """Requests of transactions to whole brokers, without the logic of a client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The control planes of several brokers, with a real zkserver."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Brokers notice the death of others, although the sessions of the dead ones are still valid."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 What other brokers, people with an editor and lost answers do is done to the znodes directly.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

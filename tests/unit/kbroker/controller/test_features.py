@@ -1,7 +1,5 @@
 """Feature levels against a real zkserver. A znode without levels stands for an older broker."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.broker_messages import NewTopicRequest

@@ -1,7 +1,5 @@
 """Automatic creation of topics on first use, and of internal topics, through any broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import NoReturn

@@ -1,7 +1,5 @@
 """Groups are found where Kafka's own tools look for them."""
 
-from __future__ import annotations
-
 import pytest
 
 from kbroker.coordinator.pure.hashing import java_string_hash, partition_of, utf16_length

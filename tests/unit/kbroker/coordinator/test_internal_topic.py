@@ -1,7 +1,5 @@
 """Appends to `__consumer_offsets`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Of the committed records of a key, the last one in the log counts."""
 
-from __future__ import annotations
-
 import random
 
 from kbroker.coordinator.pure.pending_values import PendingValues

@@ -1,7 +1,5 @@
 """Timers expire once, at their latest deadline."""
 
-from __future__ import annotations
-
 import random
 
 from duolog_runtime.clocks import ManualClock

@@ -1,7 +1,5 @@
 """Groups are described and deleted; offsets expire."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.group_messages import (

@@ -1,7 +1,5 @@
 """Clients that ask for a coordinator are expected for a short time, and in limited numbers."""
 
-from __future__ import annotations
-
 from duolog_runtime.clocks import ManualClock
 from kbroker.groups.pure.classic.arrivals import MAX_CONNECTIONS, MAX_GROUPS, Arrivals
 

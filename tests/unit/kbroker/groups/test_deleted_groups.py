@@ -1,7 +1,5 @@
 """Members that join while their group is being deleted."""
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..groups_support import OK, Groups, Reply

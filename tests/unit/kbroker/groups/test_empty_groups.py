@@ -1,7 +1,5 @@
 """When a group without members ends, and what ends with it. Apache Kafka gives the same answers."""
 
-from __future__ import annotations
-
 from duolog_protocol.batches.markers import Marker
 from duolog_protocol.broker import group_messages as messages
 from duolog_protocol.error_codes import KafkaErrorCode

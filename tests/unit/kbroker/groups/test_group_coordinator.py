@@ -1,7 +1,5 @@
 """Groups are loaded, kept in the log, and moved."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

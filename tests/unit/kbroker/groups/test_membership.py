@@ -1,7 +1,5 @@
 """Members join, get their assignment, and leave."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.group_messages import JoinGroupMember, JoinGroupResponse

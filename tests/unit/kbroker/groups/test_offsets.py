@@ -1,7 +1,5 @@
 """Commits, fetches and the replay of offsets."""
 
-from __future__ import annotations
-
 from duolog_protocol.broker.group_messages import (
     CommittedOffset,
     OffsetCommitPartition,

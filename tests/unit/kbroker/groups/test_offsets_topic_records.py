@@ -1,7 +1,5 @@
 """The records have Kafka's layout, byte for byte."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.group_messages import OffsetCommitPartition

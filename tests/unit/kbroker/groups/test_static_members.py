@@ -1,7 +1,5 @@
 """A member with an instance id keeps its partitions through a restart (KIP-345)."""
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..groups_support import SESSION_MS, Groups, subscription

@@ -1,7 +1,5 @@
 """Where the replicas of new partitions go."""
 
-from __future__ import annotations
-
 from kbroker.metadata.topic_rules.replica_placement import by_alternating_rack, place_replicas
 
 RACKS: dict[int, str | None] = {0: "r1", 1: "r3", 2: "r3", 3: "r2", 4: "r2", 5: "r1"}

@@ -1,7 +1,5 @@
 """Topic settings and names: what is taken, what is refused and with which words."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.errors import ConfigError

@@ -1,7 +1,5 @@
 """The znodes say what Kafka's say, and what a person has spoilt in them is named with its path."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

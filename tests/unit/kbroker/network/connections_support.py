@@ -1,7 +1,5 @@
 """A broker's connections and apis over real sockets, with a control plane made of one image."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A raw connection to a broker in Kafka's protocol, and common requests."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Memory of the broker for large requests and responses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Requests are encoded by Kafka's own message definitions, not by the codec of the broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The commits of a Kafka connection start together, so that one sync can store them all."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Idempotent producers: duplicates, gaps, fencing, wrap-around, expiry, snapshots."""
 
-from __future__ import annotations
-
 from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.produce.producer_state import SLICE_COUNT, Duplicate, ProducerStates, next_sequence

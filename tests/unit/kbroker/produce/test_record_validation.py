@@ -1,7 +1,5 @@
 """What a leader takes from producers, and what it corrects in a batch's header."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.batches.batch_headers import CorruptBatchError, check_batch

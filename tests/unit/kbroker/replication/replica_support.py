@@ -1,7 +1,5 @@
 """The replicas of one broker on real files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from duolog_protocol.batches.batch_headers import iter_headers

@@ -4,8 +4,6 @@
 decide when a follower fetches, and when the disks sync.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any

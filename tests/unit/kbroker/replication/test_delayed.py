@@ -1,7 +1,5 @@
 """Reads that have to wait for the disk thread never keep out what must not be refused."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

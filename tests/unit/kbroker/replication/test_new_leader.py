@@ -1,7 +1,5 @@
 """A replica that becomes the leader while it still syncs, or after a restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The data side of a broker on real files, with the disk thread run by hand."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

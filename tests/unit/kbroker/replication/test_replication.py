@@ -3,8 +3,6 @@
 Most stories are bugs that Apache Kafka had; the docstring names the issue.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

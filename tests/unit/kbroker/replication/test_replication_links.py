@@ -1,7 +1,5 @@
 """Followers and leaders of two brokers over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress

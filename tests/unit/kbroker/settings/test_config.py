@@ -1,7 +1,5 @@
 """The broker's settings: defaults of topics and groups, and their checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.errors import ConfigError

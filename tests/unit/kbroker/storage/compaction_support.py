@@ -1,7 +1,5 @@
 """What the tests of compaction share: keyed batches, and a run in one thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from duolog_protocol.batches.batch_headers import iter_headers

@@ -1,7 +1,5 @@
 """A compacted log keeps the newest record of each key, whatever happens meanwhile."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

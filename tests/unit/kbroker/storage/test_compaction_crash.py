@@ -1,7 +1,5 @@
 """A crash at any step of a compaction leaves a whole log, on the simulated disk."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

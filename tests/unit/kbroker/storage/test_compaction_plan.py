@@ -1,7 +1,5 @@
 """When a log is compacted, and which part of it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kbroker.storage.compaction.compaction_plan import (

@@ -1,7 +1,5 @@
 """Leader epochs of a log: KIP-101's questions, and what each truncation leaves."""
 
-from __future__ import annotations
-
 import pytest
 
 from kbroker.storage.state.epoch_cache import EpochCache, read_entries

@@ -1,7 +1,5 @@
 """FORMAT.md is the specification: its worked bytes are what the code writes."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

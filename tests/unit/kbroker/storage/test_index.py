@@ -1,7 +1,5 @@
 """The sparse indexes: Kafka's bytes, look-ups against a naive search, implausible files refused."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

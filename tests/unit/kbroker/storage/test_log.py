@@ -1,7 +1,5 @@
 """The log of a partition against a naive list of batches, and against disks that fail."""
 
-from __future__ import annotations
-
 import errno
 import random
 import struct

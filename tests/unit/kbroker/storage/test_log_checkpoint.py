@@ -1,7 +1,5 @@
 """A recovery or a truncation continues from a checkpoint, and never trusts a wrong one."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT

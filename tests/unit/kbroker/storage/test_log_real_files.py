@@ -1,7 +1,5 @@
 """The same log on the operating system's files: append, roll, flush, delete, close, open again."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Opening a damaged log: the longest valid prefix survives, or the broker refuses clearly."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The memory tail: bounded per log and in total, never a view into somebody's buffer."""
 
-from __future__ import annotations
-
 from kbroker.storage.memory_tail import BUFFER_OVERHEAD_BYTES, MemoryTail, TailBudget
 from tests.unit.kbroker.storage_support import batch
 

@@ -1,7 +1,5 @@
 """Snapshot files of producer state: Kafka's bytes; any damage means the log is replayed instead."""
 
-from __future__ import annotations
-
 from kbroker.produce.producer_state import SLICE_COUNT, ProducerStates
 from kbroker.storage.state import producer_snapshot
 from tests.harness.disks import ScratchDisk

@@ -1,7 +1,5 @@
 """Which segments go: by age, by size, because they are hidden; never beyond the high watermark."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

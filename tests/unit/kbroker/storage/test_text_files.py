@@ -1,7 +1,5 @@
 """The small files of a log directory: texts as Kafka writes them, old or new but never half."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

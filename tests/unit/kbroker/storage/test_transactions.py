@@ -1,7 +1,5 @@
 """Transactions in a log: last stable offset, index of aborted transactions, compaction."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The coordinator of transactions, with a log in memory and a manual clock."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

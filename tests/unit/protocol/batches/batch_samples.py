@@ -1,7 +1,5 @@
 """Records for the tests of record batches, including those of the golden file."""
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A batch loses records; the others keep their bytes, offsets and timestamps."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Compression codecs read the data of other clients, and decompression respects its limit."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Messages with magic 0 and 1, against bytes of Kafka 0.10 brokers and another implementation."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Record decoding: every codec, batches of other clients, runs of records, hostile input."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

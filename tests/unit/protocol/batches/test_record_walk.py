@@ -1,7 +1,5 @@
 """Both forms of the record walk agree with the consumer's decoder, wherever the chunks end."""
 
-from __future__ import annotations
-
 import random
 import runpy
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """RecordBatch v2: known batches, header checks, the checks of a leader, and stamping."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Varints: Kafka's vectors, the limits of every width, and invalid encodings."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.batches.varints import TABLE_END, VARINT, decode_varint, encode_varint

@@ -1,7 +1,5 @@
 """Examples of the messages of administration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.broker import admin_messages as admin

@@ -1,7 +1,5 @@
 """Examples of the messages of consumer groups: the group `billing` reads the topic `orders`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.broker import group_messages as group

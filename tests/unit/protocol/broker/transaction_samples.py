@@ -1,7 +1,5 @@
 """Examples of the messages of transactions: producer 7 has the transactional id `payments`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.broker import transaction_messages as txn

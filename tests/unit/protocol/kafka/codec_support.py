@@ -1,7 +1,5 @@
 """Requests and responses that pass through the codec of Kafka's protocol."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.broker import broker_messages as broker

@@ -5,8 +5,6 @@ in the jar of kafka-clients (`common/message`). The file of 3.9.0 adds the versi
 dropped. Nothing here uses the codec under test.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from base64 import urlsafe_b64encode

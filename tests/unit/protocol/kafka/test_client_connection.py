@@ -1,7 +1,5 @@
 """The client's codec is inverse to the broker's, for random messages of each API and version."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

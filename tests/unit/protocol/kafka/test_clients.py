@@ -1,7 +1,5 @@
 """Requests that real clients sent, as recorded in `tests/golden/kafka.txt`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The codec as kbroker uses it: calls, responses, refusals."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

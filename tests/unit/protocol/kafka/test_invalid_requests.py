@@ -1,7 +1,5 @@
 """Truncated, changed and hostile requests: one kind of error, bounded memory."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from random import Random

@@ -3,8 +3,6 @@
 Each value occurs once in a message, so that a misplaced, missing or invented field shows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container
 from itertools import count

@@ -1,7 +1,5 @@
 """Requests for every operation of ZooKeeper's protocol, and the messages they decode to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl

@@ -1,7 +1,5 @@
 """The client's end of ZooKeeper's protocol is the inverse of the server's."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Settings: the order of the sources, typed values, and errors with setting, value and rule."""
 
-from __future__ import annotations
-
 import dataclasses
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`set_survivors_aside` keeps garbage collections short, independently of the size of the heap."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The HTTP server for operators: routes, invalid requests and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

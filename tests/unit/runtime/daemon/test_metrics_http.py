@@ -1,7 +1,5 @@
 """Metrics over HTTP in Prometheus' text format."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 

@@ -1,7 +1,5 @@
 """`run_daemon`: signals, exit codes and logged errors."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

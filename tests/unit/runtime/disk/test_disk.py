@@ -1,7 +1,5 @@
 """The disk executor: order, completions in the owner's event loop, and `close`."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`RealFiles`: complete writes or an error, reads from the cache, durability and locks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import platform

@@ -1,7 +1,5 @@
 """Server and client links on a real loopback socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

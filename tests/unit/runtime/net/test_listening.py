@@ -1,7 +1,5 @@
 """Servers report why they cannot listen, and leave no connection open at their end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

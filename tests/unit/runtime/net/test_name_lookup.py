@@ -1,7 +1,5 @@
 """Connections to names that are slow to resolve, or do not resolve."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -4,8 +4,6 @@ The server echoes frames. The client uses OpenSSL on a real loopback socket, so 
 send data in an order that no real client uses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

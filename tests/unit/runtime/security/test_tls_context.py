@@ -1,7 +1,5 @@
 """Certificate files: errors about them, and reloading them after a change."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

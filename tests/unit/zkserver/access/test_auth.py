@@ -4,8 +4,6 @@ The expected values in the tables are the replies of a real ZooKeeper 3.8.0. Tes
 differences say so.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The DIGEST-MD5 exchange with recorded responses of real clients, and with invalid ones."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

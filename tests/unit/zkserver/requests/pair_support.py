@@ -4,8 +4,6 @@ Messages between the cores are encoded and decoded as on a real connection. `syn
 logged records and makes them durable on both servers.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterator

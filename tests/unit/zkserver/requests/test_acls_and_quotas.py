@@ -1,7 +1,5 @@
 """Permissions of znodes, quotas of subtrees, and the deletion of containers and TTL nodes."""
 
-from __future__ import annotations
-
 import random
 from contextlib import nullcontext
 

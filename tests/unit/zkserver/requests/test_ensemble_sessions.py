@@ -1,7 +1,5 @@
 """Sessions in an ensemble: moving between servers, and no false "expired" replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import ZkErrorCode

@@ -1,7 +1,5 @@
 """A learner accepts and rejects the same requests of its clients as the leader does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

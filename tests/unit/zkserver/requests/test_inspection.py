@@ -1,7 +1,5 @@
 """The lists that operators can request from the core: content, order and maximum length."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

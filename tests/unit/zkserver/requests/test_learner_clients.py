@@ -1,7 +1,5 @@
 """How a learner reports, reads and forgets its own clients."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

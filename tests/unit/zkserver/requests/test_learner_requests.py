@@ -1,7 +1,5 @@
 """How the leader's core processes requests that learners forward."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

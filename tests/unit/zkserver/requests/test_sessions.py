@@ -1,7 +1,5 @@
 """Sessions: opening, resuming, moving, closing and expiry."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import ZkErrorCode as Code

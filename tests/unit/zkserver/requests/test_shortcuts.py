@@ -5,8 +5,6 @@ triggers would escape this comparison, so the histories must also reach each lin
 path of SetData.
 """
 
-from __future__ import annotations
-
 import dis
 import random
 import sys

@@ -1,7 +1,5 @@
 """A leader renews the list of members that an earlier release has stored."""
 
-from __future__ import annotations
-
 import random
 
 from zkserver.requests.config import CoreConfig

@@ -1,7 +1,5 @@
 """The order of replies on a connection, flow control, and a full disk."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

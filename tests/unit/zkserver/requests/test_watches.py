@@ -1,7 +1,5 @@
 """Watches: which events they fire, their order relative to replies, and missed events."""
 
-from __future__ import annotations
-
 from duolog_protocol.error_codes import ZkErrorCode as Code
 from duolog_protocol.types import Acl, AddWatchMode, EventType, WatcherType
 from duolog_protocol.zk import zk_messages as zk

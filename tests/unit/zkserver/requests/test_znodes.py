@@ -1,7 +1,5 @@
 """Replies to operations on znodes, including every field of the Stat, as in ZooKeeper."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import ZkErrorCode as Code

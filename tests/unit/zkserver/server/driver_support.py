@@ -4,8 +4,6 @@ Each request adds its number to the state, and its reply means that it is durabl
 runs the real core in the same way.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Servers that consist of `PeerConnections` only, and manual clients, on loopback sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress

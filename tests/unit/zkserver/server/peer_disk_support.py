@@ -1,7 +1,5 @@
 """A server's disk whose threads the test runs by hand, and transfers of snapshots to it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Four-letter words, HTTP commands, readiness and snapshots on request, in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -3,8 +3,6 @@
 Every limit is tested with the maximum and with one more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """`zkserver-commands.md` lists exactly the existing four-letter words and HTTP commands."""
 
-from __future__ import annotations
-
 import re
 
 from tests.harness import ROOT

@@ -1,7 +1,5 @@
 """What a standalone server imports, which takes most of its start."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """On a fast disk, the event loop itself writes a group, and replies after its sync."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The address of another server: from the list of members, or from the server itself."""
 
-from __future__ import annotations
-
 from zkserver.server.peer_addresses import PeerAddresses
 
 OLD, NEW, OTHER = ("a", 1), ("b", 2), ("c", 3)

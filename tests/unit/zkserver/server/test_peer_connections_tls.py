@@ -1,7 +1,5 @@
 """TLS between the servers of an ensemble."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

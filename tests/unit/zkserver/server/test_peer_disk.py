@@ -1,7 +1,5 @@
 """Disk work of an ensemble member: order, groups, a full disk, and history for learners."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

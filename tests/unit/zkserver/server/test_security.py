@@ -1,7 +1,5 @@
 """Security settings: their consistency, and the file with SASL users."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Taking a snapshot while a snapshot from the leader replaces the whole state."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Sending a leader's snapshot, and installing it completely or not at all on a learner."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The driver on a simulated disk: group commit, a full disk, failures and power loss."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Statistics for operators: tallies, quantiles, counters of connections, and the token bucket."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The digest describes the state at the end of a session, whatever happens afterwards."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.types import Acl

@@ -1,7 +1,5 @@
 """Accepted and current epoch on disk: neither decreases, even after a power loss."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 

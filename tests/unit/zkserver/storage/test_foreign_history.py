@@ -1,7 +1,5 @@
 """Setting a whole history aside is atomic, and the proof files are optional."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """The file formats do not change by accident, and the examples in FORMAT.md are correct."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Reading a log while it grows returns every durable record exactly once."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Opening a data directory: identity, recovered state, and the errors that prevent a start."""
 
-from __future__ import annotations
-
 import errno
 import random
 

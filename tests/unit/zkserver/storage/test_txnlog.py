@@ -1,7 +1,5 @@
 """The transaction log keeps acknowledged records, cuts off a torn tail and detects damage."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Sequence

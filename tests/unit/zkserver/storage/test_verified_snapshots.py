@@ -1,7 +1,5 @@
 """Selecting a snapshot that can be sent without reading it first."""
 
-from __future__ import annotations
-
 from zkserver.storage.verified_snapshots import VerifiedSnapshots
 
 

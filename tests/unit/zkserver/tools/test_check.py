@@ -1,7 +1,5 @@
 """`zkserver check` finds damage, changes nothing, and agrees with the start of a server."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

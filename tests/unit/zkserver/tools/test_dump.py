@@ -1,7 +1,5 @@
 """`zkserver log dump` and `zkserver snapshot dump` print every kind of Txn as text and JSON."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

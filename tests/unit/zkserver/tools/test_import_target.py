@@ -1,7 +1,5 @@
 """`zkserver import` takes the directory and the ids from a settings file."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

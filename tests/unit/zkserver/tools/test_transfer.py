@@ -1,7 +1,5 @@
 """`zkserver export`, `zkserver import`, `zkserver snapshot take`."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

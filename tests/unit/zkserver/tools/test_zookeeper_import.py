@@ -3,8 +3,6 @@
 `tests/data/zookeeper-3.8.0/generate.py` describes the files of the real server.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Records and snapshots with paths, multis and data that exceed the u16 and the chunks."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.errors import DecodeError, StorageError

@@ -4,8 +4,6 @@ At the end, a replay of the log and a loaded snapshot must give the same state. 
 written during the requests must equal the state at the moment when it began.
 """
 
-from __future__ import annotations
-
 import copy
 import random
 from typing import Any

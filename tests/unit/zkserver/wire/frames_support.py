@@ -1,7 +1,5 @@
 """Frames of the messages between servers."""
 
-from __future__ import annotations
-
 from duolog_protocol.codec import Piece
 from duolog_protocol.frames import Frame, FrameDecoder
 from zkserver.wire.quorum_codec import MAX_PEER_FRAME_BYTES

@@ -1,7 +1,5 @@
 """Replies and events are encoded as Apache ZooKeeper encodes them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

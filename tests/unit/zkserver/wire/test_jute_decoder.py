@@ -1,7 +1,5 @@
 """The decoder for ZooKeeper clients: valid requests in any pieces, and invalid ones."""
 
-from __future__ import annotations
-
 import random
 import re
 import struct

@@ -1,7 +1,5 @@
 """Runs a few blocks of the fuzzer; `python -m tests.fuzz --inputs 10000000` runs many more."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.fuzz.jute import BLOCK, fuzz

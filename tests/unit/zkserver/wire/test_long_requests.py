@@ -1,7 +1,5 @@
 """Requests of any length that a learner forwards to the leader."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.apis import AnyApi

@@ -1,7 +1,5 @@
 """The decoder for connections between servers: handshake, allowed messages and limits."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Answers to the hello of another server: a welcome, or a refusal with its reason."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.errors import DecodeError, PeerRefusedError, RemoteProtocolError

@@ -1,7 +1,5 @@
 """Messages between servers round-trip within their limits and are refused outside them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replies to native clients equal those that the schemas encode."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 The expected results come from a second, slower decoder: `FrameDecoder`, then the schemas.
 """
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Elections between servers without logs, links or disks."""
 
-from __future__ import annotations
-
 import random
 from heapq import heappop, heappush
 

@@ -11,8 +11,6 @@ The ensemble checks these invariants in every step:
 - Each epoch has only one leader.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The commit rule, compared with a simple second implementation."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

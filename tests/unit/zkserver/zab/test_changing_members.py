@@ -5,8 +5,6 @@ check that there is a leader in time if all servers are up and connected, or if 
 that can elect a leader is up and connected, whatever the others do.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

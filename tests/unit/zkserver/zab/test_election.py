@@ -1,7 +1,5 @@
 """Fast leader election with one server, with several, and on a random network."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkserver.wire.quorum_messages import Notification, PeerState, Vote

@@ -1,7 +1,5 @@
 """Which zxids a log contains, and the last zxid that two logs have in common."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Learners: the order of disk work and messages, and what ends the role."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

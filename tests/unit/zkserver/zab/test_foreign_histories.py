@@ -1,7 +1,5 @@
 """A learner keeps its log only if it shares the leader's history."""
 
-from __future__ import annotations
-
 import pytest
 
 from zkserver.wire.quorum_messages import EpochStart, ForeignHistory, HistoryProof

@@ -1,7 +1,5 @@
 """A leader verifies its leadership with a quorum (Raft, section 6.4: ReadIndex)."""
 
-from __future__ import annotations
-
 from zkserver.wire.quorum_messages import Ping, Pong
 from zkserver.zab.peer_events import ConfirmLead, StepDown
 

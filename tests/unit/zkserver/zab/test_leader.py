@@ -1,7 +1,5 @@
 """Leaders: discovery, establishment and broadcast, and when they give up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """How a leader reacts to invalid messages of learners."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The ledger: the order of disk work, and what counts as durable, committed and applied."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.types import make_zxid

@@ -1,7 +1,5 @@
 """Members as text, the memberships in a log, and changes of the members."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import ZkErrorCode

@@ -4,8 +4,6 @@ One majority is fully connected. It must elect a leader and keep it, even if the
 a server that only some of them can reach. All logs list the same members.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

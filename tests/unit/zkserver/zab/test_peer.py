@@ -1,7 +1,5 @@
 """Changes of the role of a server, its votes, and its retries after failures."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.types import make_zxid

@@ -1,7 +1,5 @@
 """Majorities of one and of two configurations, compared with a simple second implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from itertools import chain, combinations, product

@@ -1,7 +1,5 @@
 """Synchronization of a learner's log with that of its leader."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """An election and a write, message by message. The expected lines are those of the manual."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

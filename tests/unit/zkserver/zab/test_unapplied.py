@@ -1,7 +1,5 @@
 """The queue of records that are logged but not applied."""
 
-from __future__ import annotations
-
 import random
 
 from duolog_protocol.types import make_zxid

@@ -12,8 +12,6 @@ librdkafka often closes its first connection before the response, and repeats th
 later; these two requests count as one.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Error responses of JoinGroup and SyncGroup."""
 
-from __future__ import annotations
-
 from duolog_protocol.broker.group_messages import JoinGroupResponse, SyncGroupResponse
 from duolog_protocol.error_codes import KafkaErrorCode
 

@@ -20,8 +20,6 @@ Source: Kafka `GroupCoordinator`, KIP-62, KIP-345 (static members), KIP-394 (MEM
 KIP-814 (`skip_assignment`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from functools import partial

@@ -5,8 +5,6 @@ members keep joining (KIP-134). It then waits briefly for the clients that have 
 but have not joined yet. The module `arrivals` tracks these clients.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..context import GroupContext

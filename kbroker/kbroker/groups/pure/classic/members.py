@@ -5,8 +5,6 @@ This module only holds data. `ClassicGroup` decides when the data changes.
 Source: Kafka `GroupMetadata`, `MemberMetadata`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

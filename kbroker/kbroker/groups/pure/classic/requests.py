@@ -1,7 +1,5 @@
 """The four requests of the classic protocol, which both classic and consumer groups serve."""
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 from duolog_protocol.broker.group_messages import (

@@ -9,8 +9,6 @@ Every version begins with the fields of version 0, so this module can read later
 Source: Kafka `ConsumerProtocolSubscription.json`, `GroupMetadata.computeSubscribedTopics`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

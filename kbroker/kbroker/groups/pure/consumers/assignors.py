@@ -6,8 +6,6 @@ can serve other requests during a long assignment.
 Source: KIP-848.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
 from typing import Final

@@ -8,8 +8,6 @@ partitions in SyncGroup. The broker assigns them, so no member is the group's le
 Source: KIP-848 (online migration).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -11,8 +11,6 @@ partition has two owners even after such a loss.
 Source: KIP-848, KIP-1251.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 Source: KIP-848.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

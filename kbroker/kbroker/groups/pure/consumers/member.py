@@ -15,8 +15,6 @@ A member leaves Unrevoked only with a request that no longer lists the revoked p
 Source: KIP-848 (reconciliation), KIP-1251 (epochs of partitions).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from enum import IntEnum
 

@@ -3,8 +3,6 @@
 Source: KIP-848 (online migration).
 """
 
-from __future__ import annotations
-
 from duolog_protocol.broker import classic_subscriptions as formats
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, DecodeError

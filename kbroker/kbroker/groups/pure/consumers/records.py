@@ -3,8 +3,6 @@
 Source: Kafka `ConsumerGroup*Value.json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from struct import pack

@@ -3,8 +3,6 @@
 The event loop serves the requests of other clients between two portions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

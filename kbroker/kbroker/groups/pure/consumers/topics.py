@@ -1,7 +1,5 @@
 """The topics to which a consumer group's members subscribe, by name or by regular expression."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final

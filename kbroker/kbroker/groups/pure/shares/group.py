@@ -7,8 +7,6 @@ heartbeat returns the assignment that is computed from the current members and t
 Source: KIP-932, Kafka `GroupMetadataManager.shareGroupHeartbeat`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from functools import partial

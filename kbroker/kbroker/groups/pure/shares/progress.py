@@ -17,8 +17,6 @@ state. The group also stores how many partitions each topic has, to recognize th
 Source: KIP-932, KIP-320, KAFKA-20742, Kafka `ShareCoordinatorShard`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from struct import error as StructError
 from typing import Final

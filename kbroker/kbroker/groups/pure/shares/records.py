@@ -4,8 +4,6 @@ The records differ from Kafka's, which keeps a part of this state in `__share_gr
 keys therefore have version numbers that Kafka does not use.
 """
 
-from __future__ import annotations
-
 from itertools import starmap
 from struct import Struct
 from struct import error as StructError

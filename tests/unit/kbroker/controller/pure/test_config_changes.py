@@ -1,7 +1,5 @@
 """Changes of settings: set, delete, append, subtract, replace."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.admin_messages import ConfigChange, ConfigOperation, ConfigType

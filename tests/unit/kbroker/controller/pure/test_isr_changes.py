@@ -1,7 +1,5 @@
 """Which changes of an ISR a leader may write, and the broker epochs that are stored with it."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode

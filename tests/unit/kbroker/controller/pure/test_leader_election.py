@@ -1,7 +1,5 @@
 """The choice of a leader and its ISR, compared with the rules in plain words."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

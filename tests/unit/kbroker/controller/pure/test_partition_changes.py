@@ -1,7 +1,5 @@
 """More partitions and requested elections: what is done, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.broker.admin_messages import NewPartitionReplicas, NewPartitions

@@ -1,7 +1,5 @@
 """The controller's decisions: which topics may be, and who must be elected."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

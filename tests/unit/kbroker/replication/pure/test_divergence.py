@@ -1,7 +1,5 @@
 """Logs of leaders and followers after elections. A log is written as the epochs of its records."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

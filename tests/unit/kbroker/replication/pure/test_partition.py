@@ -1,7 +1,5 @@
 """What a leader shows to consumers and acknowledges."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.error_codes import KafkaErrorCode

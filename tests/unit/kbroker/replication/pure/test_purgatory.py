@@ -1,7 +1,5 @@
 """Operations that wait are completed exactly once, by whichever comes first."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

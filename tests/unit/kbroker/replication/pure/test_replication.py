@@ -1,7 +1,5 @@
 """The ISR and the high watermark of a partition with followers, as its leader decides them."""
 
-from __future__ import annotations
-
 import pytest
 
 from duolog_protocol.types import LeaderAndEpoch

@@ -1,7 +1,5 @@
 """Counters of durations, and the text of the metrics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from http import HTTPStatus

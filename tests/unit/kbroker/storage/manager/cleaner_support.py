@@ -1,7 +1,5 @@
 """A broker's data side for the tests of its cleaner."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from duolog_protocol.broker.broker_messages import ProducePartition

@@ -1,7 +1,5 @@
 """A log that is compacted early stays near the size of its state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

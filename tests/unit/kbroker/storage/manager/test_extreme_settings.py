@@ -1,7 +1,5 @@
 """A cluster works with every topic setting at its smallest and its largest legal value."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The broker compacts its logs in the background."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random
