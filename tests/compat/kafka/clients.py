@@ -83,13 +83,13 @@ def franz_go() -> list[str]:
     return go_program("franz-go", *sorted((PROGRAMS / "go").glob("*.go")))
 
 
-SARAMA: Final = "v1.62.0"
+SARAMA: Final = "v1.63.0"
 OLD_SARAMA: Final = "v1.45.1"
 
 
 def go_module_program(name: str, requirements: str, *sources: Path) -> list[str]:
     """Build sources with these lines of `go.mod`, and return the command. Raises NotRunError."""
-    module = f"module program\ngo 1.24\nrequire (\n{requirements})\n"
+    module = f"module program\ngo 1.27\nrequire (\n{requirements})\n"
 
     def build(folder: Path) -> None:
         (folder / "go.mod").write_text(module)
@@ -103,7 +103,7 @@ def go_module_program(name: str, requirements: str, *sources: Path) -> list[str]
 
 def sarama_program(name: str, version: str, *sources: Path) -> list[str]:
     """Build sources with Sarama, and return the command that runs them. Raises NotRunError."""
-    requirements = f"github.com/IBM/sarama {version}\ngithub.com/xdg-go/scram v1.1.2\n"
+    requirements = f"github.com/IBM/sarama {version}\ngithub.com/xdg-go/scram v1.4.1\n"
     return go_module_program(f"{name}-{version}", requirements, *sources)
 
 
@@ -158,7 +158,7 @@ CLIENTS: Final = (
     Client(
         "kafka-python-3",
         "kafka-python 3",
-        from_pypi("kafka-python-3", "kafka_python.py", "kafka-python[lz4,snappy,zstd]==3.0.12"),
+        from_pypi("kafka-python-3", "kafka_python.py", "kafka-python[lz4,snappy,zstd]==3.0.13"),
     ),
     Client(
         "kafka-python-2",
