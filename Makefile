@@ -9,7 +9,7 @@
 # make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
 # make checks        list all checks; tools/checks.py is their table
 # make release-check run each check and benchmark in its smallest form
-# make nightly       run the simulations with fresh seeds (ARGS=FIRST_SEED), and the sweeps in full
+# make nightly       run the simulations with fresh seeds (ARGS=FIRST_SEED), the sweeps in full, and the quick tests on Python 3.15
 
 # A newer Python works too, but the tests need lz4, which has no wheels for it yet.
 # A shim of pyenv can exist and fail.
@@ -65,7 +65,7 @@ $(CHECKS): $(VENV)/ready
 	@$(PY) -m tools $@ $(ARGS)
 
 # The static checks, and those that need the sources, do not wait for the compiler.
-$(filter-out check test-long test-costly test-sim mutation windows-types windows-check,$(CHECKS)): compile
+$(filter-out check test-long test-costly test-sim mutation python-3.15 windows-types windows-check,$(CHECKS)): compile
 
 checks:
 	@$(PYTHON) -B -m tools

@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 jobs:
-  # Fresh seeds and the full sweeps. The log ends with the command that repeats each failure.
+  # Fresh seeds, the full sweeps and Python 3.15. The log ends with the command that repeats each failure.
   nightly:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
@@ -17,6 +17,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # with the previous release
+      # Both versions stay on the PATH, and the last one becomes `python3`.
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version

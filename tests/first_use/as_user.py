@@ -16,7 +16,7 @@ from pathlib import Path
 
 from duolog_protocol.compiled import PREFIX
 from tests.harness import ROOT
-from tests.harness.source_tree import source_files
+from tests.harness.source_tree import copy_sources
 
 _PASSED_ON = ("LANG", "LC_ALL", "JOBS", "DUOLOG_COMPILE")
 _WITHOUT_CAPABILITIES = ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
@@ -39,10 +39,7 @@ def _can_run(python, options):
 
 
 def _export(tree):
-    for path in source_files():
-        copy = tree / path.relative_to(ROOT)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(path, copy, follow_symlinks=False)
+    copy_sources(tree)
     for binaries in ROOT.glob(f"protocol/{PREFIX}*"):
         shutil.copytree(binaries, tree / "protocol" / binaries.name)
 

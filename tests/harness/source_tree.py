@@ -1,6 +1,7 @@
 """Lists the project's files without git, so that the tests also run in a downloaded archive."""
 
 import os
+import shutil
 from functools import cache
 from pathlib import Path
 
@@ -23,3 +24,11 @@ def source_files(root=ROOT):
             continue
         files += [Path(folder, name) for name in names if not ignored.match_file(relative / name)]
     return sorted(filter(Path.is_file, files))
+
+
+def copy_sources(tree):
+    """Copy the project's files into the folder `tree`."""
+    for path in source_files():
+        copy = tree / path.relative_to(ROOT)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, copy, follow_symlinks=False)
