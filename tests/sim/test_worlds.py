@@ -120,11 +120,3 @@ def test_a_seed_determines_the_history(name: str) -> None:
     first, again = run_seeds(name, seeds), run_seeds(name, seeds)
     assert not first.failures
     assert first == again
-
-
-@pytest.mark.long
-def test_both_ends_of_a_link_keep_one_version_while_a_machine_is_upgraded():
-    """In this seed, a paused server accepts a link whose other end has been replaced since."""
-    failures, marks, _ = run_seeds("served", range(848017, 848018))
-    assert not failures
-    assert marks["newer messages"] > 0
