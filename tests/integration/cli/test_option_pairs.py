@@ -292,7 +292,7 @@ async def check_brokers(verb, chosen, found):
     expected = {
         "pinned.kafka.version": "3.6" if "--kafka-version" in chosen else "",
         "default.replication.factor": str(count),
-        "min.insync.replicas": "2" if is_replicated_up else "1",
+        "min.insync.replicas": "2" if count == 3 else "1",
         "durability": "replicated" if "--durability" in chosen else "fsync",
         "log.retention.ms": "3600000" if "--override" in chosen else "604800000",
         "auto.create.topics.enable": str("--no-auto-create-topics-enable" not in chosen).lower(),

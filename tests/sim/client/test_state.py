@@ -12,8 +12,8 @@ from tests.sim.runner import run_seeds
 pytestmark = [
     pytest.mark.long,
     pytest.mark.costly,
-    # A simulated kill closes coroutines, also one that has more clients to stop.
-    pytest.mark.filterwarnings("ignore:Exception ignored while closing generator.*AsyncExitStack"),
+    # A simulated kill closes coroutines, also in the middle of a stop.
+    pytest.mark.filterwarnings("ignore:Exception ignored while closing generator.*__aexit__"),
 ]
 
 
