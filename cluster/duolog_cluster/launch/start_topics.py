@@ -91,8 +91,6 @@ async def provide_topics(
     client_settings: dict[str, Any], wanted: Sequence[NewTopic], *, may_change: bool
 ) -> None:
     """Create the missing topics, and with `may_change` update the others. Raises Error."""
-    if not wanted:
-        return
     from duolog import Admin
 
     async with Admin(**client_settings) as admin:

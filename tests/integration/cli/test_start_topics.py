@@ -119,3 +119,11 @@ def test_a_server_refuses_a_conflicting_topic_and_metadata_without_records(tmp_p
         if path.name != "metadata":
             shutil.rmtree(path) if path.is_dir() else path.unlink()
     assert "still lists topics, but the brokers' records are gone" in refusal()
+
+
+@pytest.mark.slow
+def test_a_start_without_topics_imports_no_broker_messages():
+    program = "import sys, duolog_cluster.cli.servers.up; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "duolog_cluster.cli.servers.launcher" in modules
+    assert "duolog_protocol.broker.broker_messages" not in modules
