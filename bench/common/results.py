@@ -27,12 +27,13 @@ class Script(NamedTuple):
 _FEW_RECORDS: Final = "--count 20000 --singles 50 --seconds 0"
 SCRIPTS: Final = {
     "shapes": Script(
-        "keyed single keyed_synced single_synced --seconds 2 --pairs 5", "--seconds 0.1"
+        "keyed single lockstep_none lockstep_lz4 keyed_synced single_synced --seconds 2 --pairs 5",
+        "--seconds 0.1",
     ),
     "kafka_clients": Script("--count 300000 --singles 1000 --pairs 3", _FEW_RECORDS),
     "replication": Script("--only rates --count 100000 --singles 1000 --pairs 5", _FEW_RECORDS),
     "disks": Script("--disks 3 --pairs 3", "--seconds 0.1"),
-    "python_clients": Script("--peers confluent-kafka aiokafka --pairs 3"),
+    "python_clients": Script("--peers confluent-kafka aiokafka --pairs 5"),
     "zk_throughput": Script("--jvm-warmup 2 --until-steady --pairs 3", "--seconds 0.1"),
     "zk_scale": Script("--pairs 1", "--znodes 10000 --sessions 100"),
     "failover": Script("duolog librdkafka --times 3", "--times 1"),
