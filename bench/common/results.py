@@ -30,8 +30,10 @@ SCRIPTS: Final = {
         "keyed single lockstep_none lockstep_lz4 keyed_synced single_synced --seconds 2 --pairs 5",
         "--seconds 0.1",
     ),
-    "kafka_clients": Script("--count 300000 --singles 1000 --pairs 3", _FEW_RECORDS),
-    "replication": Script("--only rates --count 100000 --singles 1000 --pairs 5", _FEW_RECORDS),
+    "kafka_clients": Script("--count 300000 --singles 1000 --seconds 0.5 --pairs 5", _FEW_RECORDS),
+    "replication": Script(
+        "--only rates --count 100000 --singles 1000 --seconds 0.5 --pairs 5", _FEW_RECORDS
+    ),
     "disks": Script("--disks 3 --pairs 3", "--seconds 0.1"),
     "python_clients": Script("--peers confluent-kafka aiokafka --pairs 5"),
     "zk_throughput": Script("--jvm-warmup 2 --until-steady --pairs 3", "--seconds 0.1"),
