@@ -83,10 +83,18 @@ def fetch_tools() -> list[str]:
     ]
 
 
+def describe_processor(cpuinfo: str) -> str:
+    """Return the processor's name and numbers. Virtual machines give many models the same name."""
+    fields = dict(re.findall(r"(?m)^(model name|cpu family|model)\s*: (.*)$", cpuinfo))
+    name: str = fields.get("model name", platform.machine())
+    if "cpu family" not in fields:
+        return name
+    return f"{name} family {fields['cpu family']} model {fields['model']}"
+
+
 def describe_setup(*, needs_originals: bool) -> dict[str, str]:
     """Return the hardware and the versions, as the page shows them."""
-    models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    model = models[0] if models else platform.machine()
+    model = describe_processor(Path("/proc/cpuinfo").read_text())
     setup = {"duolog": VERSION, "Processor": f"{model}, {len(os.sched_getaffinity(0))} cores"}
     python = f"{platform.python_implementation()} {platform.python_version()}"
     if not needs_originals:

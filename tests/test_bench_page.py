@@ -78,3 +78,11 @@ def test_results_of_another_day_or_machine_are_refused(copy, other):
     change_shapes(copy, lambda run: run.update(other))
     assert "another day or setup" in write_page(copy)
     assert not (copy / "ratios.svg").exists()
+
+
+@pytest.mark.slow
+def test_a_processor_is_described_by_more_than_its_name():
+    cpuinfo = "cpu family\t: 26\nmodel\t\t: 2\nmodel name\t: AMD EPYC\n"
+    code = "import sys, bench.publish as p; print(p.describe_processor(sys.argv[1]), end='')"
+    described = subprocess.check_output([sys.executable, "-c", code, cpuinfo], cwd=ROOT, text=True)
+    assert described == "AMD EPYC family 26 model 2"
