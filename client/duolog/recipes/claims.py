@@ -217,7 +217,7 @@ class Claim:
         return [f"{self._parent}/{name}" for name in names if name.startswith(self._prefix)]
 
     def forget(self) -> None:
-        """Record that another client has deleted the znode; `create` then creates a new one."""
+        """Record that the znode was deleted; `create` then creates a new one."""
         self.path = None
 
     def withdraw(self) -> asyncio.Task[None] | None:

@@ -276,6 +276,36 @@ async def test_a_double_barrier_does_not_count_members_that_time_out_or_expire()
         await barrier.leave()
 
 
+@pytest.mark.parametrize("request_name", ["exists", "get_children"])
+async def test_a_double_barrier_admits_a_member_whose_session_expires_once_it_has_opened(
+    request_name, monkeypatch
+) -> None:
+    async with asyncio.timeout(30), Zk() as server:
+        zk, other = await server.client(), await server.client()
+        await other.create("/d")
+        request = getattr(zk, request_name)
+
+        async def expire_and_request(*arguments):
+            if await other.exists("/d/ready"):
+                monkeypatch.undo()
+                await zk.sync()  # the event precedes the response
+                await server.expire(zk)
+                await partner
+            return await request(*arguments)
+
+        async def take_part() -> None:
+            await eventually(lambda: has_children(other, "/d", 1))
+            async with DoubleBarrier(other, "/d", 2):
+                pass
+
+        monkeypatch.setattr(zk, request_name, expire_and_request)
+        partner = asyncio.create_task(take_part())
+        first_session = zk.client_id
+        async with DoubleBarrier(zk, "/d", 2):
+            assert partner.done() and zk.client_id != first_session
+        assert await no_children(other, "/d")
+
+
 async def has_children(zk: ZkClient, path: str, count: int) -> bool:
     await zk.sync()
     return len(await zk.get_children(path)) == count
