@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from .common.results import Results
 from .common.session import HERE
-from .tables import JOBS, KEYED, SINGLE, ZK_MIXES
+from .tables import JOBS, KEYED, LOCKSTEP, SINGLE, ZK_MIXES
 
 _LABEL_WIDTH: Final = 345
 _AXIS_WIDTH: Final = 445
@@ -39,14 +39,15 @@ def _bars(script: str, suffix: str, *labels: str) -> list[Bar]:
 
 _REPLICATED: Final = ("produce 1000 B", "one at a time")
 GROUPS: Final = {
-    "One broker, defaults: only kbroker syncs": _bars("shapes", ", fsync", KEYED, SINGLE),
     "One broker, both sync each write": _bars("shapes", ", both, fsync", KEYED, SINGLE),
     "One broker, neither syncs": [
         *_bars("shapes", "", KEYED, SINGLE),
+        *(Bar(label, "shapes", what) for label, what in LOCKSTEP.items()),
         *_bars("kafka_clients", "", "consume 1000 B"),
     ],
-    "Three replicas, defaults: only kbroker syncs": _bars("replication", ", fsync", *_REPLICATED),
     "Three replicas, neither syncs": _bars("replication", ", replicated", *_REPLICATED),
+    "One broker, defaults: only kbroker syncs": _bars("shapes", ", fsync", KEYED, SINGLE),
+    "Three replicas, defaults: only kbroker syncs": _bars("replication", ", fsync", *_REPLICATED),
     "zkserver vs. Apache ZooKeeper": _bars("zk_throughput", "", *ZK_MIXES[:2]),
     "Client vs. confluent-kafka, on kbroker": _bars(
         "python_clients", ", to confluent-kafka", *JOBS

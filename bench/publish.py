@@ -1,6 +1,6 @@
 """Measure the published benchmarks, and write their tables and their chart.
 
-    make bench ARGS=publish                 all scripts; about 85 minutes on an idle machine
+    make bench ARGS=publish                 all scripts; allow two hours on an idle machine
     make bench ARGS="publish shapes"        repeat one script, and keep the other results
     make bench ARGS="publish --trial"       try all steps with small loads, in bench/build/trial
 

@@ -8,13 +8,18 @@ from typing import Final
 from .commands import jobs as commands
 from .common.results import Results
 from .common.session import Row
-from .kafka import disks, overload, small_traffic, syncs
+from .kafka import disks, overload, python_clients, shapes, small_traffic, syncs
 
 Table = Iterator[list[str]]
 """The cells of each line. The first line is the header."""
 KEYED: Final = "keyed, 100 partitions"
 SINGLE: Final = "one record at a time"
-JOBS: Final = ("keyed records", "async for", SINGLE, "send and receive", "commit of 12 offsets")
+JOBS: Final = tuple(title for title, _ in python_clients.JOBS.values())
+LOCKSTEP: Final = {
+    label: shapes.SHAPES[f"lockstep_{codec}"].what
+    for codec, label in (("none", "50 producers, single records"), ("lz4", "the same with lz4"))
+}
+"""The label and the row of each load in which 50 producers send one record in each request."""
 ZK_MIXES: Final = ("get, 8 × 64", "durable set, 8 × 64", "80 % get, 20 % set, 8 × 64")
 
 
@@ -86,14 +91,15 @@ def _equal_durability(results: Results) -> Table:
 def _rates(results: Results) -> Table:
     yield ["Script", "Measurement", "kbroker", "Ratio", "CPU", "With `fsync`"]
     bulk = ("produce 100 B", "produce 1000 B", "consume 100 B", "consume 1000 B")
+    with_fsync = (KEYED, SINGLE, *bulk[:2])
     for script, loads, cpu_title in (
-        ("shapes", (KEYED, SINGLE), "brokers' CPU"),
-        ("kafka_clients", bulk, "broker's CPU"),
+        ("shapes", {KEYED: KEYED, SINGLE: SINGLE} | LOCKSTEP, "brokers' CPU"),
+        ("kafka_clients", {what: what for what in bulk}, "broker's CPU"),
     ):
-        for what in loads:
+        for label, what in loads.items():
             row, cpu = results.row(script, what), results.row(script, f"{what}: {cpu_title}")
-            synced = "" if "consume" in what else _ratio(results.row(script, f"{what}, fsync"))
-            yield [f"`{script}`", what, _value(row), _ratio(row), _ratio(cpu), synced]
+            synced = _ratio(results.row(script, f"{what}, fsync")) if what in with_fsync else ""
+            yield [f"`{script}`", label, _value(row), _ratio(row), _ratio(cpu), synced]
 
 
 def _three_replicas(results: Results) -> Table:

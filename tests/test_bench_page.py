@@ -1,15 +1,19 @@
 """The page and the chart of the benchmarks show the stored results of one full run."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 from tests.harness import ROOT
 
 BENCH = ROOT / "bench"
+PUBLISHED = sorted((BENCH / "published").glob("*.json"))
 
 
 @pytest.fixture
@@ -59,8 +63,16 @@ def test_published_results_do_not_make_the_commit_dirty(copy):
 
 
 def test_each_original_was_warm():
-    runs = [json.loads(each.read_text()) for each in (BENCH / "published").glob("*.json")]
+    runs = [json.loads(each.read_text()) for each in PUBLISHED]
     assert {each["is_steady"] for run in runs for each in run["warm_ups"]} == {True}
+
+
+@pytest.mark.parametrize("path", PUBLISHED, ids=lambda path: path.stem)
+def test_the_results_are_from_a_supported_python(path):
+    supported = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"]
+    runtimes = json.loads(path.read_text())["setup"]["Runtimes"]
+    python = re.match(r"CPython ([\d.]+)", runtimes)[1]
+    assert python in SpecifierSet(supported), f'run `make bench ARGS="publish {path.stem}"`'
 
 
 @pytest.mark.slow
