@@ -53,7 +53,7 @@ public class Patch {
         }
         // These tests set the broker's clock to 1970, so that their records with small timestamps do not expire.
         //3 CtClass embedded = pool.get("org.apache.kafka.streams.integration.utils.EmbeddedKafkaCluster");
-        //3 embedded.getConstructor("(ILjava/util/Properties;J)V").insertBefore("if ($3 == 0L) $2.put(\"log.retention.ms\", \"-1\");");
+        //3 embedded.getConstructor("(ILjava/util/Properties;Ljava/util/List;JJ)V").insertBefore("if ($4 == 0L) $2.put(\"log.retention.ms\", \"-1\");");
         //3 embedded.writeFile(args[0]);
         // Kafka's tests would send versions that no released broker serves.
         CtClass keys = pool.get("org.apache.kafka.common.protocol.ApiKeys");
