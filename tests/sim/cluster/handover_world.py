@@ -3,6 +3,9 @@
 Both worlds check the invariants of `world`. Without faults, one more must hold:
 
     StoredOnce    every record is committed exactly once, also with acks=1 or without idempotence
+
+The exception is acks=all without idempotence once the ISR has been below `min.insync.replicas`. As
+in Kafka, a pending write then fails although it is stored, and its producer sends it again.
 """
 
 import asyncio
@@ -99,5 +102,6 @@ class PlannedWorld(HandoverWorld):
             ledger = self.stage.observer.current[key]
             copies = Counter(ledger.values)
             for value in self.stage.clients.acknowledged[key]:
-                if copies[value] != 1:
+                may_repeat = ledger.has_been_below_min_isr and value.startswith(b"all ")
+                if not copies[value] or (copies[value] > 1 and not may_repeat):
                     raise ledger.violation("StoredOnce", f"{value!r} has {copies[value]} copies")

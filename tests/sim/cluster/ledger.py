@@ -56,6 +56,7 @@ class Ledger:
         self.configured_min_isr = int(configs.get("min.insync.replicas", 0))
         """0 if the topic relies on the brokers' default."""
         self._has_had_under_three_replicas = False
+        self.has_been_below_min_isr = False
 
         self.replicas: list[int] = []
         self.target: set[int] | None = None
@@ -122,6 +123,7 @@ class Ledger:
         """
         before = self.state
         self.state = state
+        self.has_been_below_min_isr |= len(state.isr) < self.min_isr
 
         # The epoch never falls, and must rise when the leader changes.
         if state.leader_epoch < before.leader_epoch + (state.leader_id != before.leader_id):
