@@ -1,4 +1,4 @@
-"""What one partition of the simulated cluster has promised, and the invariants of its replicas.
+"""Records what one simulated partition has committed, and checks the invariants of its replicas.
 
 A batch is *committed* once it is below the high watermark of any replica.
 
