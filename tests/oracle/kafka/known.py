@@ -165,6 +165,12 @@ def _(d: Difference) -> bool:
     )
 
 
+@row("Default `min.insync.replicas`")
+def _(d: Difference) -> bool:
+    is_default = d.path[-2:] == (f"min.insync.replicas {BUILT_IN}", "value")
+    return is_default and (d.theirs, d.ours) == ("1", "2")
+
+
 @row("Fields without a value")
 def _(d: Difference) -> bool:
     if d.field == "aborted_transactions":
