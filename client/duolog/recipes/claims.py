@@ -149,13 +149,15 @@ class Claim:
         """True if the znode was created in the client's current session."""
         return self.path is not None and self._session_id == session_of(self._zk)
 
-    async def create(self, only_session: int | None = None) -> None:
+    async def create(self, only_session: int | None = None, unchanged: str | None = None) -> None:
         """Create the ephemeral znode, unless the current session has already created it.
 
         Raises NoNodeError if the constructor's `guard` znode is missing, and SessionExpiredError if
-        the session with the id `only_session` has ended. After an error or a cancellation the znode
-        may exist, so call `withdraw` to delete it.
+        the session with the id `only_session` has ended. `unchanged` is a guard for this call that
+        must also have version 0, or BadVersionError is raised. After an error or a cancellation the
+        znode may exist, so call `withdraw` to delete it.
         """
+        guard, version = (self._guard, -1) if unchanged is None else (unchanged, 0)
         pauses = Pauses(self._zk)
         while not self.is_current:
             if only_session not in (None, session_of(self._zk)):
@@ -164,9 +166,9 @@ class Claim:
                 if self._tried and await self._find():
                     return
                 self._tried = True
-                await self._create_once()
+                await self._create_once(guard, version)
             except NoNodeError:
-                if await self._guard_is_gone():
+                if guard is not None and await self._zk.exists(guard) is None:
                     raise
                 await ensure_path(self._zk, self._parent or "/")
             except NodeExistsError:
@@ -174,13 +176,10 @@ class Claim:
             except Error as error:
                 await pauses.after(error)
 
-    async def _guard_is_gone(self) -> bool:
-        return self._guard is not None and await self._zk.exists(self._guard) is None
-
-    async def _create_once(self) -> None:
+    async def _create_once(self, guard: str | None, version: int) -> None:
         transaction = self._zk.transaction()
-        if self._guard is not None:
-            transaction.check(self._guard, -1)
+        if guard is not None:
+            transaction.check(guard, version)
         transaction.create(
             f"{self._parent}/{self._prefix}",
             self._data,

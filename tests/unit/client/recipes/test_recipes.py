@@ -306,6 +306,59 @@ async def test_a_double_barrier_admits_a_member_whose_session_expires_once_it_ha
         assert await no_children(other, "/d")
 
 
+@pytest.mark.parametrize("moment", ["opening", "closing", "block"])
+async def test_a_double_barrier_keeps_its_rounds_if_a_session_expires(moment, monkeypatch) -> None:
+    async with asyncio.timeout(30), Zk() as server:
+        zk, other = await server.client(), await server.client()
+        await other.create("/d")
+        barrier, partner = DoubleBarrier(zk, "/d", 2), DoubleBarrier(other, "/d", 2)
+        exists = zk.exists
+
+        async def expire_once_open(*arguments):
+            if moment != "block" and await other.exists("/d/ready"):
+                monkeypatch.undo()
+                await zk.sync()  # the event precedes the response
+                if moment == "closing":
+                    await other.set("/d/ready", b"")
+                await server.expire(zk)
+            return await exists(*arguments)
+
+        monkeypatch.setattr(zk, "exists", expire_once_open)
+        entering = asyncio.create_task(barrier.enter())
+        await eventually(lambda: has_children(other, "/d", 1))
+        await partner.enter()
+        await entering
+        if moment == "block":
+            await server.expire(zk)
+
+        if moment == "opening":  # the member has a new znode, so its partner waits for it
+            with pytest.raises(LockTimeoutError):
+                await partner.leave(timeout=0.2)
+            await barrier.leave()
+        else:
+            await partner.leave()
+        next_round = asyncio.create_task(partner.enter())
+        await eventually(lambda: has_children(other, "/d", 1))
+        await barrier.leave()
+        assert not next_round.done()
+
+        await barrier.enter()
+        await next_round
+        await asyncio.gather(barrier.leave(), partner.leave())
+        assert await no_children(other, "/d")
+
+
+async def test_a_member_without_its_znode_waits_for_the_others_to_leave() -> None:
+    async with asyncio.timeout(30), Zk() as server:
+        zk, other = await server.client(), await server.client()
+        barrier, partner = DoubleBarrier(zk, "/d", 2), DoubleBarrier(other, "/d", 2)
+        await asyncio.gather(barrier.enter(), partner.enter())
+        await other.delete("/d/ready")  # as kazoo does when it begins to leave
+        await server.expire(zk)
+        with pytest.raises(LockTimeoutError):
+            await barrier.leave(timeout=0.5)
+
+
 async def has_children(zk: ZkClient, path: str, count: int) -> bool:
     await zk.sync()
     return len(await zk.get_children(path)) == count
